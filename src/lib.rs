@@ -17,5 +17,6 @@ pub mod cli;
 mod commands;
 pub mod daemon;
 mod diagnose;
+mod failover;
 #[cfg(test)]
 mod fixture;

@@ -9,6 +9,7 @@ use tokio::time::{Instant, timeout_at};
 use super::changes::Changes;
 use super::cluster::learn_from_cluster;
 use super::configuration::Configuration;
+use super::failover::{self, FailoverWatch};
 use super::inputs::Inputs;
 use super::learning::Learning;
 use super::records::Records;
@@ -70,6 +71,7 @@ pub(super) struct Agent {
     pub(super) records: Records,
     services: Services,
     weekly: WeeklySummary,
+    failover: FailoverWatch,
 }
 
 impl Agent {
@@ -108,6 +110,7 @@ impl Agent {
             inputs: Inputs::open(&process, &config.settings, tick_runtime).await?,
             changes: Changes::new(executor, activity),
             commands: Queue::default(),
+            failover: FailoverWatch::default(),
             services: Services::new(&process.layout),
             weekly: WeeklySummary::default(),
             process,
@@ -248,8 +251,9 @@ impl Agent {
     }
 
     fn own_report(&self) -> AgentReport {
-        self.inputs
-            .own_report(&self.process, &self.config, self.state())
+        let mut report = (self.inputs).own_report(&self.process, &self.config, self.state());
+        report.offer.clone_from(&self.failover.offer);
+        report
     }
 
     /// Records and publishes a decision.
@@ -273,6 +277,16 @@ impl Agent {
             }
             return;
         }
+        if !self.process.options.once {
+            let tick = failover::Tick {
+                layout: &self.process.layout,
+                snapshot,
+                settings,
+                learned: &self.learning.learned,
+                observer: guests,
+            };
+            self.failover.tick(&tick, &mut self.records.problems);
+        }
         let state = self.state_after(snapshot, plan);
         self.records.state.replace(state);
         // Forget deleted VMs, but only if /etc/pve has answered: otherwise the list of guests can be outdated.
@@ -291,6 +305,7 @@ impl Agent {
         let (records, slots) = (&self.records, self.changes.executor.slots_in_use());
         let figures = records.figures(snapshot, slots, self.inputs.silent());
         State {
+            failover: self.failover.answer.clone(),
             releases: self.activity().open_releases(|vm| self.kind_of(vm)),
             ..records.state_after(&self.process, &self.config, figures, snapshot, plan)
         }

@@ -10,6 +10,7 @@ mod cluster;
 mod commands;
 mod configuration;
 mod events;
+mod failover;
 mod figures;
 mod inputs;
 mod interrupted;

@@ -12,6 +12,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use strum::{VariantArray, VariantNames};
 
 use super::Changes;
+use vm_autoscale_model::failover::{Failover, FailoverAnswer};
 use vm_autoscale_model::report::{GuestNeed, NeedReport, ResourceNeed};
 use vm_autoscale_model::{
     Amount, Boundary, Figures, GuestKind, Moment, Outcome, Reading, Resource, TICK_LIMITS,
@@ -54,6 +55,7 @@ impl Collector for Families {
             }
         }
         guests(state, out)?;
+        (state.failover.iter()).try_for_each(|answer| failover(answer, out))?;
         state
             .report
             .iter()
@@ -352,6 +354,35 @@ fn needs(report: &NeedReport, out: &mut DescriptorEncoder<'_>) -> Result<(), Err
         )?;
     }
     Ok(())
+}
+
+/// The answers for the loss of any node. Each agent exports all of them, so that they outlast a node.
+fn failover(failover: &Failover, out: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
+    let takeovers = || {
+        failover.nodes.iter().flat_map(|loss| {
+            [("ha", &loss.ha), ("all", &loss.all)].map(|(guests, takeover)| {
+                let labels = vec![
+                    ("lost_node", loss.node.to_string()),
+                    ("guests", guests.to_owned()),
+                ];
+                (labels, takeover)
+            })
+        })
+    };
+    let answers = takeovers().flat_map(|(labels, takeover)| {
+        FailoverAnswer::VARIANTS.iter().map(move |answer| {
+            let labels = [labels.clone(), vec![("answer", answer.to_string())]].concat();
+            (
+                labels,
+                Some(f64::from(u8::from(*answer == takeover.answer))),
+            )
+        })
+    });
+    let help = "Whether the other nodes can take the guests of a lost node";
+    gauge(out, "failover_answer", help, answers)?;
+    let lacks = takeovers().map(|(labels, it)| (labels, Some(it.lacks_mib.bytes() as f64)));
+    let help = "Memory that the other nodes lack for the guests of a lost node";
+    gauge(out, "failover_lacking_bytes", help, lacks)
 }
 
 /// The label `id` of the guest, as in prometheus-pve-exporter.

@@ -1,5 +1,6 @@
 //! `vm-autoscale report`: compares the size of every guest with its need.
 
+mod failover;
 mod text;
 
 use std::collections::BTreeSet;
@@ -23,8 +24,8 @@ use vm_autoscale_report::{csv, page, reads_guest_agent, this_node, words};
 ///
 /// Covers all VMs and containers of the node, managed or not, and changes nothing. With one guest, it gives the reasons
 /// and the next command. CPU comes from up to 30 days of the records of Proxmox VE. Memory, without page cache, comes from
-/// the samples of the agent, or else from a present reading. The exit code is 3 if a guest is starved or a node does not
-/// answer.
+/// the samples of the agent, or else from a present reading. With --cluster, it also says whether the cluster can lose a
+/// node. The exit code is 3 if a guest is starved or a node does not answer.
 #[derive(Debug, Default, clap::Args)]
 pub(super) struct Args {
     #[command(flatten)]
@@ -48,8 +49,11 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         return Err("--csv and --output-format name two formats; give only one of them".into());
     }
     let mut selected = args.selection.resolve(layout)?;
-    let report = make(args, layout, &selected)?;
-    if args.cluster {
+    let mut report = make(args, layout, &selected)?;
+    if args.selection.is_whole_node() && !args.csv {
+        failover::add(&mut report, layout, &node_name(layout)?, args.cluster);
+    }
+    if args.cluster || !(args.guest_agent || args.selection.is_whole_node()) {
         selected.elsewhere.clear();
     }
     let left_out = selected.not_here();
@@ -64,7 +68,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     } else {
         show(format, &report, || match report.guests.as_slice() {
             [guest] if !args.selection.is_whole_node() => text::one_guest(&report, guest),
-            _ => text::all_guests(&report, table::terminal_width()),
+            _ => text::all_guests(&report, table::terminal_width()) + &failover::text(&report),
         })
     };
     if let Some(file) = &args.html {
@@ -83,9 +87,15 @@ pub(super) fn of_this_node(layout: &Layout) -> Result<NeedReport, Failure> {
     make(&args, layout, &args.selection.resolve(layout)?)
 }
 
-fn make(args: &Args, layout: &Layout, selected: &Selected) -> Result<NeedReport, Failure> {
+/// The report about the selected guests. Other nodes are asked for theirs.
+pub(super) fn make(
+    args: &Args,
+    layout: &Layout,
+    selected: &Selected,
+) -> Result<NeedReport, Failure> {
     let (node, is_all) = (node_name(layout)?, args.selection.is_whole_node());
-    let mut others = match args.cluster {
+    let names_others = !is_all && !args.guest_agent && !selected.elsewhere.is_empty();
+    let mut others = match args.cluster || names_others {
         true => Vec::from_iter(Members::read(layout)?.nodes),
         false => Vec::new(),
     };

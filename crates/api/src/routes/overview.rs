@@ -7,14 +7,16 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::answer::ApiProblem;
+use crate::access::Right;
+use crate::answer::{ApiProblem, ProblemCode};
 use crate::call::Call;
 use crate::fields::NoFields;
 use crate::peers::{self, Missing};
-use crate::response::{ApiResult, data};
+use crate::response::{ApiResult, data, unavailable};
 use crate::route::{Needs, Output, Route};
 use vm_autoscale_history::{FILE, HistoryError, MemoryHour, Reader};
 use vm_autoscale_host::clock;
+use vm_autoscale_model::failover::{Failover, MoreGuests, NodeMemory};
 use vm_autoscale_model::report::NeedReport;
 use vm_autoscale_model::{Amount, EventKind, Mib, Moment, NodeName, Outcome, VmId};
 use vm_autoscale_record::events::{self, Search};
@@ -34,6 +36,9 @@ pub(super) fn routes() -> Vec<Route> {
                 Output::own::<ClusterSummary>("cluster-overview"),
                 of_cluster,
             ),
+        Route::get("cluster/failover", Needs::Cluster(&["Sys.Audit"]))
+            .summary("Whether the other nodes can take the guests of each node")
+            .responds(Output::own::<Failover>("failover"), can_lose_a_node),
     ]
 }
 
@@ -61,6 +66,9 @@ struct NodeSummary {
     physical_mib: Option<Mib>,
     /// The available memory of the node.
     available_mib: Option<Mib>,
+    /// The further guests that fit on the node.
+    #[serde(default)]
+    more_guests: Option<MoreGuests>,
     /// The number of problems that have not ended.
     problems: Option<usize>,
     /// The hours of the last week that have samples.
@@ -83,6 +91,10 @@ struct AppliedChange {
 struct ClusterSummary {
     nodes: Vec<NodeSummary>,
     missing: Vec<Missing>,
+    /// Whether the cluster can lose a node; null on a single node, and while it is unknown.
+    failover: Option<Failover>,
+    /// The further guests that fit on the listed nodes.
+    more_guests: Option<MoreGuests>,
 }
 
 async fn of_node(call: Call, query: OverviewQuery) -> ApiResult {
@@ -101,7 +113,62 @@ async fn of_cluster(call: Call, _: NoFields) -> ApiResult {
         tokio::try_join!(NodeSummary::read(&call, ReportAge::New), others)?;
     nodes.push(own);
     nodes.sort_by(|one, other| one.node.cmp(&other.node));
-    data(&ClusterSummary { nodes, missing })
+    let failover = failover(&call).await?;
+    data(&ClusterSummary {
+        more_guests: more_guests(&call, &nodes).await?,
+        nodes,
+        missing,
+        failover,
+    })
+}
+
+async fn can_lose_a_node(call: Call, _: NoFields) -> ApiResult {
+    if let Some(failover) = failover(&call).await? {
+        return data(&failover);
+    }
+    Err(match call.shared.sources.peers.names().await {
+        Ok(others) if others.is_empty() => {
+            ApiProblem::new(ProblemCode::NotFound, "this node is in no cluster")
+        }
+        _ => unavailable("the agent has not read the cluster yet; try again in a few seconds"),
+    })
+}
+
+/// The agent's last answer about failover, without the guests that the caller may not see.
+async fn failover(call: &Call) -> Result<Option<Failover>, ApiProblem> {
+    let Some(failover) = call.shared.state()?.failover.clone() else {
+        return Ok(None);
+    };
+    let visible = call.visible().await?;
+    let sees = |vm| visible.as_ref().is_none_or(|all| all.contains(&vm));
+    Ok(Some(Failover::clone(&failover).restricted(sees)))
+}
+
+/// Adds the answer about failover to the `report` of a cluster, for a caller who may see all its nodes.
+pub(super) async fn add_failover(call: &Call, report: &mut NeedReport) -> Result<(), ApiProblem> {
+    report.more_guests = None;
+    if call.has(&Right::on_cluster(&["Sys.Audit"])).await? {
+        report.failover = failover(call).await?;
+    }
+    Ok(())
+}
+
+/// The further guests that fit on `nodes`. It is unknown to a caller who does not see all guests.
+async fn more_guests(call: &Call, nodes: &[NodeSummary]) -> Result<Option<MoreGuests>, ApiProblem> {
+    if call.viewer().await?.only_guests.is_some() {
+        return Ok(None);
+    }
+    let memory = |summary: &NodeSummary| {
+        Some(NodeMemory {
+            node: summary.node.clone(),
+            total: summary.physical_mib?,
+            available: summary.available_mib?,
+        })
+    };
+    let memory: Option<Vec<_>> = nodes.iter().map(memory).collect();
+    let reports = Vec::from_iter(nodes.iter().map(|summary| &summary.report));
+    let failover = call.shared.state()?.failover.clone();
+    Ok(memory.and_then(|it| MoreGuests::at_sufficient_sizes(&reports, &it, failover.as_deref())))
 }
 
 /// A node that is too busy for a new report answers with its `last` one.
@@ -138,6 +205,7 @@ impl NodeSummary {
             report,
             physical_mib: None,
             available_mib: None,
+            more_guests: None,
             problems: None,
             week: Vec::new(),
             growths: None,
@@ -159,6 +227,7 @@ impl NodeSummary {
         summary.problems = Some(problems.count());
         summary.physical_mib = Some(state.host.memory_total);
         summary.available_mib = state.host.memory_available.get();
+        summary.more_guests = more_guests(call, std::slice::from_ref(&summary)).await?;
         let add_past = move |directory: &Path| {
             let now = clock::now();
             summary.add_week(directory, now);

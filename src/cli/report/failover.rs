@@ -1,0 +1,115 @@
+//! The part of a report that is about whole nodes: whether the cluster can lose one, and how many more guests fit.
+
+use anstyle::{AnsiColor, Style};
+
+use crate::cli::etc_pve;
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::NodeName;
+use vm_autoscale_model::failover::{Failover, FailoverAnswer, MoreGuests, NodeMemory, Takeover};
+use vm_autoscale_model::report::NeedReport;
+use vm_autoscale_pve::nodes::other_online_nodes;
+
+const BOLD: Style = Style::new().bold();
+/// The width of the longest answer.
+const ANSWER: usize = "with the agent".len();
+/// The width of a sentence.
+const COLUMNS: usize = 80;
+
+/// Adds the figures to a `report` that `node` has made about whole nodes. Only that of a cluster gets the answer itself.
+pub(super) fn add(report: &mut NeedReport, layout: &Layout, node: &NodeName, of_cluster: bool) {
+    let (root, now) = (layout.clone(), report.at);
+    let answer = etc_pve::with_deadline(move || crate::failover::answer(&root, now));
+    let failover = match answer.and_then(|answer| answer) {
+        Ok(failover) => failover,
+        Err(why) => {
+            return (report.notes).push(format!("The room for a failover is unknown: {why}."));
+        }
+    };
+    let own = vm_autoscale_host::NodeMemory::read(&layout.proc()).ok();
+    let own = own.map(|memory| (node.clone(), memory.total, memory.free()));
+    let others = other_online_nodes(layout).unwrap_or_default().into_iter();
+    let others =
+        others.filter_map(|(node, it)| Some((node, it?.memory_total, it?.memory_available)));
+    let listed = own
+        .into_iter()
+        .chain(others)
+        .filter(|(node, ..)| report.nodes.contains(node));
+    let mut nodes = Vec::from_iter(listed.map(|(node, total, available)| NodeMemory {
+        node,
+        total,
+        available,
+    }));
+    nodes.sort_by(|one, other| one.node.cmp(&other.node));
+    report.more_guests = MoreGuests::at_sufficient_sizes(&[&*report], &nodes, failover.as_ref());
+    report.failover = failover.filter(|_| of_cluster);
+}
+
+/// The text after the table of guests; empty if the report has no such figures.
+pub(super) fn text(report: &NeedReport) -> String {
+    let more = (report.more_guests.as_ref()).map_or_else(String::new, |more| format!("{more}\n"));
+    match &report.failover {
+        Some(failover) => format!("\n{}{more}{}", table(failover), remarks(failover)),
+        None => more,
+    }
+}
+
+/// One line for each node. Its reason is that of the HA guests, or else that of all guests.
+fn table(failover: &Failover) -> String {
+    let names = failover.nodes.iter().map(|loss| loss.node.as_str().len());
+    let width = names.max().unwrap_or_default().max("NODE".len());
+    let (node, ha, all) = ("NODE", "HA GUESTS", "ALL GUESTS");
+    let mut text =
+        format!("{BOLD}Can I lose a node?\n{node:<width$}  {ha:<ANSWER$}  {all}{BOLD:#}\n");
+    for loss in &failover.nodes {
+        let ha = match loss.ha.guests == 0 && loss.ha.answer == FailoverAnswer::Yes {
+            true => format!("{:<ANSWER$}", "none"),
+            false => cell(&loss.ha, ANSWER),
+        };
+        let reason = [&loss.ha, &loss.all].into_iter().find_map(Takeover::reason);
+        let offline = (!loss.online).then(|| "is offline".to_owned());
+        let remark = Vec::from_iter(offline.into_iter().chain(reason)).join("; ");
+        let all = match remark.is_empty() {
+            true => cell(&loss.all, 0),
+            false => format!("{}  {remark}", cell(&loss.all, all.len())),
+        };
+        text += &format!("{:<width$}  {ha}  {all}\n", loss.node.as_str());
+    }
+    text + &wrapped(&failover.summary)
+}
+
+fn cell(takeover: &Takeover, width: usize) -> String {
+    let style = match takeover.answer {
+        FailoverAnswer::Yes => AnsiColor::Green.on_default(),
+        FailoverAnswer::WithAgent => AnsiColor::Cyan.on_default(),
+        FailoverAnswer::No => AnsiColor::Red.on_default().bold(),
+    };
+    format!("{style}{:<width$}{style:#}", takeover.answer.words())
+}
+
+fn remarks(failover: &Failover) -> String {
+    let next = failover
+        .next
+        .iter()
+        .map(|it| format!("{}:\n  {}\n", it.effect, it.command));
+    failover
+        .notes
+        .iter()
+        .map(|note| wrapped(note))
+        .chain(next)
+        .collect()
+}
+
+/// `sentence` in lines of at most [`COLUMNS`].
+fn wrapped(sentence: &str) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for word in sentence.split(' ') {
+        match lines
+            .last_mut()
+            .filter(|line| line.len() + word.len() < COLUMNS)
+        {
+            Some(line) => *line += &format!(" {word}"),
+            None => lines.push(word.to_owned()),
+        }
+    }
+    lines.join("\n") + "\n"
+}

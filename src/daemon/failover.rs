@@ -1,0 +1,284 @@
+//! The daemon's part in "can I lose a node?": its offer to the other nodes, the answer for the API and the metrics, and
+//! the warning.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::failover::Cluster;
+use crate::failover::local::{self, Peak, WEEK};
+use vm_autoscale_decide::{Learned, failover as decide};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::{Job, clock, pools};
+use vm_autoscale_model::failover::{Failover, GuestOffer, NodeOffer};
+use vm_autoscale_model::{Mib, NodeName, Power, Problem, Settings, Snapshot, VmId};
+use vm_autoscale_observe::{LocalGuest, Observer};
+use vm_autoscale_record::ProblemTracker;
+
+/// The time between two readings of the cluster, as a multiple of the duration of the last one, and its range.
+const REST: u32 = 200;
+const REST_RANGE: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));
+/// The time between two readings of a guest's peak. Each reads a month of samples.
+const PEAK_EVERY: Duration = Duration::from_secs(3600);
+/// The time between two offers. After an opt-in or a release, each tick makes one for as long.
+const OFFER_EVERY: Duration = Duration::from_secs(10);
+/// The steps of a peak and of the node's own use in an offer. Each new offer is a write to /etc/pve.
+const PEAK_STEP: u64 = 64;
+const OWN_USE_STEP: u64 = 512;
+
+/// The result of one reading.
+struct Reading {
+    own_use: Option<Mib>,
+    peaks: BTreeMap<VmId, Peak>,
+    cluster: Result<Findings, String>,
+    /// The duration of the reading, without that of the peaks.
+    took: Duration,
+}
+
+/// What a reading of the cluster leaves.
+struct Findings {
+    answer: Failover,
+    /// Whether no other agent is to warn, unless this one has done so.
+    is_first: bool,
+    /// The guests of other nodes with their peaks.
+    peaks_elsewhere: Vec<(VmId, Mib)>,
+}
+
+/// Reads in parallel to the ticks. It starts no process, and does nothing on a single node.
+#[derive(Default)]
+pub(super) struct FailoverWatch {
+    /// `None` as a result means a single node.
+    reading: Job<Result<Option<Reading>, String>>,
+    next_reading: Option<Instant>,
+    own_use: Option<Mib>,
+    /// The peaks of the running guests, each with the time at which it was read.
+    peaks: BTreeMap<VmId, (Peak, Instant)>,
+    /// The peaks that other agents have offered, each with the last time. A guest that arrives has no samples here.
+    peaks_elsewhere: BTreeMap<VmId, (Mib, Instant)>,
+    /// The number of managed guests, and the time since which it has not changed.
+    managed: Option<(usize, Instant)>,
+    offered: Option<Instant>,
+    has_warned: bool,
+    pub(super) offer: Option<Arc<NodeOffer>>,
+    pub(super) answer: Option<Arc<Failover>>,
+}
+
+/// The inputs of one tick.
+pub(super) struct Tick<'a> {
+    pub(super) layout: &'a Layout,
+    pub(super) snapshot: &'a Snapshot,
+    pub(super) settings: &'a Settings,
+    pub(super) learned: &'a Learned,
+    pub(super) observer: &'a Observer,
+}
+
+impl Tick<'_> {
+    fn running(&self) -> Vec<LocalGuest> {
+        let others = Vec::from_iter(self.observer.running_others().map(|(_, guest)| guest.id));
+        let runs = |guest: &LocalGuest| match self.snapshot.vms.get(&guest.id) {
+            Some(vm) => vm.power != Power::Stopped,
+            None => others.contains(&guest.id),
+        };
+        self.observer.local_guests().filter(runs).collect()
+    }
+}
+
+impl FailoverWatch {
+    /// Takes a finished reading, renews the offer, and starts the reading that is due. Does not wait.
+    pub(super) fn tick(&mut self, tick: &Tick<'_>, problems: &mut ProblemTracker) {
+        let now = Instant::now();
+        if let Some(result) = self.reading.take_result() {
+            self.take(result, tick.snapshot, problems, now);
+        }
+        let count = tick.snapshot.vms.len();
+        self.managed.take_if(|(before, _)| *before != count);
+        let (_, unchanged) = *self.managed.get_or_insert((count, now));
+        if self.offered.is_none_or(|at| now - at >= OFFER_EVERY) || now - unchanged < OFFER_EVERY {
+            self.renew_offer(tick, problems, now);
+        }
+        if self.reading.is_idle() && self.next_reading.is_none_or(|at| at <= now) {
+            self.start_reading(tick, now);
+        }
+    }
+
+    fn start_reading(&mut self, tick: &Tick<'_>, now: Instant) {
+        let (layout, node, running) = (
+            tick.layout.clone(),
+            tick.snapshot.node.clone(),
+            tick.running(),
+        );
+        self.peaks
+            .retain(|vm, _| running.iter().any(|guest| guest.id == *vm));
+        let is_due = |guest: &&LocalGuest| {
+            (self.peaks.get(&guest.id)).is_none_or(|(_, at)| now - *at >= PEAK_EVERY)
+        };
+        let unread = Vec::from_iter(running.iter().filter(is_due).cloned());
+        self.reading.start(async move {
+            let work = move || read(&layout, &node, &running, &unread);
+            pools::FAILOVER.run(work).await.map_err(|e| e.to_string())
+        });
+    }
+
+    fn take(
+        &mut self,
+        result: Result<Option<Reading>, String>,
+        snapshot: &Snapshot,
+        problems: &mut ProblemTracker,
+        now: Instant,
+    ) {
+        let rest = match &result {
+            Ok(Some(reading)) => reading.took * REST,
+            Ok(None) | Err(_) => REST_RANGE.1 / 5,
+        };
+        self.next_reading = Some(now + rest.clamp(REST_RANGE.0, REST_RANGE.1));
+        let cluster = match result {
+            Ok(Some(reading)) => {
+                self.note_own_use(reading.own_use);
+                (self.peaks).extend(
+                    reading
+                        .peaks
+                        .into_iter()
+                        .map(|(vm, peak)| (vm, (peak, now))),
+                );
+                self.offered = None;
+                reading.cluster
+            }
+            Ok(None) => {
+                (self.own_use, self.offer, self.answer) = Default::default();
+                return problems.set_problem(Problem::Failover, None);
+            }
+            Err(why) => Err(why),
+        };
+        // An unknown answer neither begins nor ends the problem. Trouble with /etc/pve has its own warning.
+        let findings = match cluster {
+            Ok(findings) => findings,
+            Err(why) => {
+                self.answer = None;
+                return tracing::debug!("the answer about failover is unknown: {why}");
+            }
+        };
+        if snapshot.cluster.quorate.get() == Some(true) {
+            let warning = findings.answer.warning();
+            let warns = self.has_warned || findings.is_first;
+            problems.set_problem(Problem::Failover, warning.filter(|_| warns));
+        }
+        self.answer = Some(Arc::new(findings.answer));
+        self.peaks_elsewhere.retain(|_, (_, at)| now - *at < WEEK);
+        let peaks = findings.peaks_elsewhere.into_iter();
+        (self.peaks_elsewhere).extend(peaks.map(|(vm, peak)| (vm, (peak, now))));
+    }
+
+    /// Follows a rise at once, and only a large fall.
+    fn note_own_use(&mut self, measured: Option<Mib>) {
+        let Some(Mib(measured)) = measured else {
+            return;
+        };
+        let holds = |Mib(known): &Mib| (measured..measured + 2 * OWN_USE_STEP).contains(known);
+        let rounded = Mib(measured.next_multiple_of(OWN_USE_STEP));
+        self.own_use = self.own_use.filter(holds).or(Some(rounded));
+    }
+
+    fn renew_offer(&mut self, tick: &Tick<'_>, problems: &ProblemTracker, now: Instant) {
+        self.offered = Some(now);
+        let Some(own_use) = self.own_use else {
+            return;
+        };
+        let name = Problem::Failover.to_string();
+        self.has_warned = problems.lasting_problems().iter().any(|it| it.what == name);
+        self.peaks_elsewhere
+            .retain(|vm, _| tick.observer.exists(*vm));
+        let guests = tick.running();
+        let offer = NodeOffer {
+            kept: own_use + tick.settings.host.reserve_memory,
+            has_warned: self.has_warned,
+            guests: guests
+                .iter()
+                .filter_map(|it| self.offer_of(it, tick))
+                .collect(),
+        };
+        if self.offer.as_deref() != Some(&offer) {
+            self.offer = Some(Arc::new(offer));
+            // The next rounds publish the offer. A large cluster keeps its rest.
+            let soon = now + Duration::from_secs(3);
+            if self
+                .next_reading
+                .is_some_and(|at| at < now + REST_RANGE.0 * 3)
+            {
+                self.next_reading = self.next_reading.min(Some(soon));
+            }
+        }
+    }
+
+    fn offer_of(&mut self, guest: &LocalGuest, tick: &Tick<'_>) -> Option<GuestOffer> {
+        let view = tick.snapshot.vms.get(&guest.id);
+        let mut here = Peak::default();
+        if let Some((peak, _)) = self.peaks.get_mut(&guest.id) {
+            let need = view
+                .and_then(|vm| vm.memory.need.value())
+                .filter(|it| !it.includes_cache);
+            peak.need = peak.need.max(need.map_or(Mib::ZERO, |it| it.need));
+            here = *peak;
+        }
+        let elsewhere = self.peaks_elsewhere.get(&guest.id).map(|(peak, _)| *peak);
+        let peak = elsewhere.or(here.is_proven.then_some(here.need));
+        let peak = peak.map(|peak| Mib(peak.max(here.need).0.next_multiple_of(PEAK_STEP)));
+        if let Some(vm) = view {
+            return Some(decide::offer_of_managed(
+                vm,
+                peak,
+                tick.snapshot,
+                tick.learned,
+                tick.settings,
+            ));
+        }
+        let (peak, config) = (peak?, guest.valid_config().ok()?);
+        let own = tick
+            .settings
+            .after_opt_in(&tick.observer.candidate(guest.id)?)
+            .ok();
+        let own = own.filter(|_| config.has_balloon() && config.pinned_because().is_none());
+        Some(GuestOffer {
+            vmid: guest.id,
+            owners: None,
+            peak: Some(peak),
+            least: own.and_then(|own| decide::least_size(own, &config.owner_settings(), peak)),
+        })
+    }
+}
+
+/// Reads the node, the peaks of its `unread` guests, and the cluster. `None` on a single node. Blocks.
+fn read(
+    layout: &Layout,
+    node: &NodeName,
+    running: &[LocalGuest],
+    unread: &[LocalGuest],
+) -> Option<Reading> {
+    let (began, now) = (Instant::now(), clock::now());
+    let cluster = Cluster::read(layout, now).transpose()?.map(|cluster| {
+        let others = cluster
+            .facts
+            .guests
+            .iter()
+            .filter(|guest| guest.node != *node);
+        Findings {
+            answer: decide::failover(&cluster.facts),
+            is_first: cluster.is_first_to_warn(node),
+            peaks_elsewhere: others.filter_map(|it| Some((it.id, it.peak?))).collect(),
+        }
+    });
+    // A failure does not show that the node is in a cluster.
+    let (own_use, unread) = match cluster {
+        Ok(_) => (local::own_use(layout, running), unread),
+        Err(_) => (None, &[][..]),
+    };
+    let took = began.elapsed();
+    let peaks = unread
+        .iter()
+        .map(|guest| (guest.id, local::peak(layout, guest, now)));
+    Some(Reading {
+        own_use,
+        peaks: peaks.collect(),
+        cluster,
+        took,
+    })
+}

@@ -1,0 +1,243 @@
+//! Reads what the answer to "can I lose a node?" needs.
+//!
+//! All of it is in /etc/pve: the files of Proxmox VE, and the offer in the report of each agent. So each node gets the
+//! same answer, without SSH and without a daemon.
+
+pub(crate) mod local;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use vm_autoscale_cluster::{AgentReport, Mounted, SharedFiles, facts_path, pause};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::failover::{
+    AgentGap, Boot, ClusterFacts, Failover, GuestFacts, GuestOffer, NodeFacts, NodeSize, Usage,
+};
+use vm_autoscale_model::{Cores, GuestKind, Mib, Moment, NodeName, Settings, VmId};
+use vm_autoscale_pve::failover::{Broadcasts, HaSetup, Votes};
+use vm_autoscale_pve::{Members, VmConfig, VmList, pmxcfs};
+
+/// The least memory that counts as the own use of a node. With merged pages, the difference to its guests is less.
+const LEAST_OWN_USE: Mib = Mib::gib(1);
+
+/// The answer for the cluster of this node; `None` on a single node. Blocks.
+pub(crate) fn answer(layout: &Layout, now: Moment) -> Result<Option<Failover>, String> {
+    let cluster = Cluster::read(layout, now)?;
+    Ok(cluster.map(|cluster| vm_autoscale_decide::failover::failover(&cluster.facts)))
+}
+
+/// A cluster, as /etc/pve shows it.
+#[derive(Debug)]
+pub(crate) struct Cluster {
+    pub(crate) facts: ClusterFacts,
+    /// The readable reports of the agents.
+    reports: BTreeMap<NodeName, AgentReport>,
+}
+
+impl Cluster {
+    /// `None` on a single node. Blocks.
+    pub(crate) fn read(layout: &Layout, now: Moment) -> Result<Option<Self>, String> {
+        Self::try_read(layout, now).map_err(|e| e.to_string())
+    }
+
+    /// Whether the warning is up to the agent of `node`: no other agent has given it, and none that could comes first by name.
+    pub(crate) fn is_first_to_warn(&self, node: &NodeName) -> bool {
+        let can_warn =
+            |it: &&NodeFacts| it.online && matches!(it.agent, Ok(_) | Err(AgentGap::Paused));
+        let mut others = self
+            .facts
+            .nodes
+            .iter()
+            .filter(can_warn)
+            .filter(|it| it.name != *node);
+        others.all(|other| {
+            let offer = self
+                .reports
+                .get(&other.name)
+                .and_then(|it| it.offer.as_ref());
+            offer.is_none_or(|offer| !offer.has_warned && other.name > *node)
+        })
+    }
+
+    fn try_read(layout: &Layout, now: Moment) -> anyhow::Result<Option<Self>> {
+        let members = Members::read(layout)?;
+        if members.nodes.len() < 2 {
+            return Ok(None);
+        }
+        let files = Mounted::new(layout.clone());
+        let reports = AgentReport::read_all(&files)?.into_iter();
+        let reports = BTreeMap::from_iter(reports.filter_map(|(node, it)| Some((node, it?))));
+        let is_paused = pause::for_cluster(&files)?.is_some();
+        let (list, status) = (VmList::read(layout)?, Broadcasts::read(layout)?);
+        let (ha, votes) = (HaSetup::read(layout)?, Votes::read(layout, &members)?);
+
+        let node = |(name, online): (&NodeName, bool)| {
+            let report = reports.get(name);
+            let kept = report
+                .and_then(|it| it.offer.as_ref())
+                .map(|offer| offer.kept);
+            NodeFacts {
+                name: name.clone(),
+                online,
+                in_maintenance: ha.in_maintenance.contains(name),
+                votes: votes.of(name),
+                size: node_size(name, kept, &status, &list),
+                agent: agent(report, is_paused, now),
+            }
+        };
+        let nodes = members
+            .nodes
+            .iter()
+            .map(|(name, it)| (name, it.online == 1));
+        let nodes = Vec::from_iter(nodes.map(node));
+
+        let offers = reports
+            .iter()
+            .filter_map(|(node, it)| Some((node, it.offer.as_ref()?)));
+        let offers =
+            offers.flat_map(|(node, it)| it.guests.iter().map(move |it| ((node, it.vmid), it)));
+        let offers = BTreeMap::from_iter(offers);
+        let online = BTreeSet::from_iter(nodes.iter().filter(|it| it.online).map(|it| &it.name));
+        let mut guests = Vec::new();
+        for (id, entry) in list.valid_guests() {
+            let (rules, last) = (ha.rules(id), status.guests.get(&id));
+            // A guest without a status may run.
+            let runs = online.contains(&entry.node) && last.is_none_or(|last| last.runs);
+            if !runs && rules.is_none() {
+                continue;
+            }
+            // A guest that has moved or was deleted since the list was read counts at the next reading.
+            let text = match pmxcfs::read_vm_config(layout, &entry.node, id) {
+                Ok(Some(text)) => text,
+                Ok(None) => continue,
+                Err(_) => String::new(),
+            };
+            let mut config = VmConfig::parse(&text);
+            if text.is_empty() || config.size_problem.is_some() {
+                config.memory = config
+                    .memory
+                    .max(last.map_or(Mib::ZERO, |last| last.memory));
+            }
+            if config.template {
+                continue;
+            }
+            let offer = offers.get(&(&entry.node, id)).copied();
+            // Only the agent that has changed a balloon tells the owner's size.
+            if offer.is_none_or(|it| it.owners.is_none())
+                && config.shares == Some(0)
+                && !matches!(files.read(&facts_path(id)), Ok(None))
+            {
+                config.shares = None;
+                config
+                    .with_pending
+                    .iter_mut()
+                    .for_each(|next| next.shares = None);
+            }
+            guests.push(GuestFacts {
+                kind: entry.kind.unwrap_or_default(),
+                ha: rules,
+                ..guest(id, &entry.node, &config, makes_room(&text), offer)
+            });
+        }
+        let facts = ClusterFacts {
+            at: now,
+            scheduler: ha.scheduler,
+            is_disarmed: ha.is_disarmed,
+            needed_votes: votes.needed,
+            nodes,
+            guests,
+        };
+        Ok(Some(Self { facts, reports }))
+    }
+}
+
+/// The digest of the settings of an agent that lets VMs give way.
+fn agent(report: Option<&AgentReport>, is_paused: bool, now: Moment) -> Result<String, AgentGap> {
+    match report {
+        None => Err(AgentGap::Absent),
+        Some(report) if !report.running || !report.is_recent(now) => Err(AgentGap::Stopped),
+        Some(report) if is_paused || report.paused.is_some() => Err(AgentGap::Paused),
+        Some(report) if report.offer.is_none() => Err(AgentGap::NoOffer),
+        Some(report) => Ok(report.config.clone()),
+    }
+}
+
+/// The size of `node`. Without the `kept` memory from an agent, all that its guests do not use is the node's own.
+fn node_size(
+    node: &NodeName,
+    kept: Option<Mib>,
+    status: &Broadcasts,
+    list: &VmList,
+) -> Option<NodeSize> {
+    let own = status.nodes.get(node)?;
+    let kept = kept.unwrap_or_else(|| {
+        let here = list.valid_guests().filter(|(_, guest)| guest.node == *node);
+        let by_guests = here.filter_map(|(id, _)| Some(status.guests.get(&id)?.occupied));
+        let own_use = (own.memory.saturating_sub(own.available)).saturating_sub(by_guests.sum());
+        own_use.max(LEAST_OWN_USE) + Settings::default().host.reserve_memory
+    });
+    Some(NodeSize {
+        cpus: own.cpus,
+        memory: own.memory,
+        for_guests: own.memory.saturating_sub(kept),
+        used: own.used,
+    })
+}
+
+/// Whether the configuration `text` has the hookscript of examples/make-room.sh.
+fn makes_room(text: &str) -> bool {
+    let mut active = text.lines().take_while(|line| !line.starts_with('['));
+    active.any(|line| line.starts_with("hookscript:") && line.contains("make-room"))
+}
+
+/// A guest outside of high availability.
+fn guest(
+    id: VmId,
+    node: &NodeName,
+    config: &VmConfig,
+    makes_room: bool,
+    offer: Option<&GuestOffer>,
+) -> GuestFacts {
+    let (next, owners) = (config.next(), offer.and_then(|offer| offer.owners));
+    let size_of = |config: &VmConfig| match config.is_pinned() {
+        true => config.memory,
+        false => config.owner_settings().most_memory(),
+    };
+    let size = size_of(config).max(owners.unwrap_or_default());
+    let next_size = match config.kind() {
+        GuestKind::Qemu => size_of(next).max(owners.unwrap_or_default().min(next.memory)),
+        GuestKind::Lxc => size,
+    };
+    // QemuConfig.pm and LXC/Config.pm: get_derived_property.
+    let (cores, least_cpus) = match config.kind() {
+        GuestKind::Qemu => (config.plugged_vcpus().into(), next.max_vcpus()),
+        GuestKind::Lxc => (
+            config.cpulimit.map_or(config.cores.into(), Cores::as_f64),
+            0,
+        ),
+    };
+    GuestFacts {
+        id,
+        kind: config.kind(),
+        node: node.clone(),
+        size,
+        next_size,
+        boot: match next.is_windows() || next.is_pinned() {
+            _ if makes_room => Boot::MakesRoom,
+            true => Boot::Sudden(next.memory),
+            false => Boot::Gradual,
+        },
+        least_cpus,
+        scheduled: Usage {
+            cores,
+            memory: config.memory,
+        },
+        managed: owners.is_some(),
+        peak: offer.and_then(|offer| offer.peak),
+        least: offer
+            .and_then(|offer| offer.least)
+            .filter(|_| !next.is_pinned() && next.has_balloon()),
+        ha: None,
+    }
+}
