@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use vm_autoscale_model::failover::FailoverAnswer;
 use vm_autoscale_twin::day::time;
+use vm_autoscale_twin::failover::Loss;
 use vm_autoscale_twin::judge::{Failure, Kind};
 use vm_autoscale_twin::{Run, generate, run, run_until, shortest};
 
@@ -103,4 +105,37 @@ fn the_agent_fails_in_no_other_way_than_the_listed_ones() {
         );
     }
     assert!(wrong.is_empty(), "{}", wrong.join("; "));
+}
+
+#[test]
+fn a_node_fails_after_yes_or_with_the_agent_and_nothing_is_killed() {
+    let (seed, days) = (variable("TWIN_SEED"), variable("TWIN_DAYS"));
+    let first = seed.unwrap_or(1);
+    let (mut broken, mut with_agent, mut saved) = (Vec::new(), 0, 0);
+    for seed in first..first + days.unwrap_or(if seed.is_some() { 1 } else { DAYS }) {
+        let loss = Loss::draw(seed);
+        let alone = loss.damage(false);
+        let damage = match loss.answer {
+            FailoverAnswer::Yes => alone.or(loss.damage(true)),
+            _ => {
+                with_agent += 1;
+                saved += usize::from(alone.is_some());
+                loss.damage(true)
+            }
+        };
+        if let Some(damage) = damage {
+            if broken.is_empty() {
+                println!("After {:?}:\n{}{damage}", loss.answer.words(), loss.day);
+            }
+            broken.push((seed, damage.lines().next().unwrap().to_owned()));
+        }
+    }
+    println!(
+        "{with_agent} days with the answer \"with the agent\"; without it, {saved} have a kill"
+    );
+    assert!(broken.is_empty(), "the promise is broken: {broken:#?}");
+    assert!(
+        seed.is_some() || saved * 2 > with_agent,
+        "the days are too easy"
+    );
 }

@@ -1,7 +1,8 @@
 //! The twin test: a generated day of a node runs twice in virtual time, with the agent and without it.
 //!
 //! [`day`] describes a day and [`generate`] draws one. `world` is the node, and `agent` runs the real decision, schedule
-//! and cluster protocol on it. [`judge`] has the properties. See docs/dev/twin.md.
+//! and cluster protocol on it. [`judge`] has the properties, and [`failover`] has days of its own.
+//! See docs/dev/twin.md.
 
 #![allow(
     missing_docs,
@@ -11,6 +12,7 @@
 
 mod agent;
 pub mod day;
+pub mod failover;
 pub mod generate;
 pub mod judge;
 mod world;

@@ -11,7 +11,7 @@ use vm_autoscale_pve::config_file::ConfigLines;
 
 use crate::day::{Begins, Day, Edit, Event, Guest, OWN_USE, Trouble, What};
 pub(crate) use files::Files;
-pub(crate) use qemu::{Qemu, Statistics, Victim};
+pub(crate) use qemu::{Qemu, Statistics, Victim, WATERMARK};
 pub(crate) use qm::{Setting, with_pending_applied};
 
 /// The seconds of a reboot of the node, and between the starts of two guests after it (Nodes.pm: startall).
@@ -90,7 +90,7 @@ pub(crate) fn node() -> NodeName {
     "pve1".parse().unwrap()
 }
 
-fn other_node() -> NodeName {
+pub(crate) fn other_node() -> NodeName {
     "pve2".parse().unwrap()
 }
 

@@ -16,7 +16,7 @@ const WITHOUT_MODULES: i64 = 1024;
 /// The memory that the kernel keeps free; an allocation that needs it starts the OOM killer.
 const MIN_FREE: i64 = 16;
 /// The free memory that MemAvailable does not count, and that the page cache leaves.
-const WATERMARK: i64 = 74;
+pub(crate) const WATERMARK: i64 = 74;
 
 /// The report of the balloon driver.
 #[derive(Debug, Clone, Copy, Default)]
