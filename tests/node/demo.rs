@@ -1,9 +1,11 @@
-//! The demo runs by itself, with real processes, and the agent's day is cheaper than fixed sizes.
+//! The demo runs by itself, with real processes, a failover kills a VM only without the agent, and the agent's day is
+//! cheaper than fixed sizes.
 
 use crate::support;
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use std::time::Duration;
 
 use support::Run;
 
@@ -14,16 +16,22 @@ fn pve_sim(subcommand: &str) -> Command {
 }
 
 #[test]
-fn the_demo_shows_a_day_a_rise_and_a_bill_that_beats_fixed_sizes() {
-    let run = Run::execute(pve_sim("demo"), "pve-sim demo").succeeded();
-    let says = |words: &str| {
-        assert!(
-            run.stdout.contains(words),
-            "no {words:?} in\n{}",
-            run.stdout
-        )
-    };
-    says("2880 times as fast");
+fn the_demo_shows_a_failover_a_rise_and_a_bill_that_beats_fixed_sizes() {
+    let output = tempfile::NamedTempFile::new().unwrap();
+    let mut demo = pve_sim("demo");
+    let mut demo = demo.stdout(output.reopen().unwrap()).spawn().unwrap();
+    support::eventually_within(Duration::from_secs(500), "the demo ends", || {
+        demo.try_wait().unwrap().is_some()
+    });
+    let text = std::fs::read_to_string(output.path()).unwrap();
+    assert!(demo.wait().unwrap().success(), "{text}");
+    let says = |words: &str| assert!(text.contains(words), "no {words:?} in\n{}", text);
+    assert!(text.starts_with("Can I lose a node?"), "{}", text);
+    says("GiB lacking on pve1 and pve2\n# vm-autoscale manage --all --cluster\n");
+    says("pve3  with the agent\n# power off pve3\n");
+    says("OOM-killed");
+    says("All 18 VMs run");
+    says("4320 times as fast");
     says("generated loads");
     says("all six");
     says("CPU, cores now     since 0:00");
@@ -34,7 +42,7 @@ fn the_demo_shows_a_day_a_rise_and_a_bill_that_beats_fixed_sizes() {
     says("A simulated node of 64 GiB");
     says("without the agent           7 ");
     says("pve-sim -- play");
-    for line in run.stdout.lines() {
+    for line in text.lines() {
         assert!(line.chars().count() <= 80, "wider than 80 columns: {line}");
         assert!(
             !line.contains('\u{1b}'),

@@ -44,7 +44,7 @@ enum Command {
         #[arg(long)]
         with_parent: bool,
     },
-    /// Shows the benefit of the agent in a minute: a generated day, one rise in real time, and the bill.
+    /// Shows the benefit of the agent in two minutes: the loss of a node, one rise, a full node, and a bill.
     Demo {
         /// Print each picture once, as without a terminal.
         #[arg(long)]

@@ -26,7 +26,8 @@ const HARDLY_SHORT: f64 = 0.001;
 
 /// The day until `minute`. It runs `speed` times as fast as in reality.
 pub(crate) fn picture(day: &Day, minute: usize, speed: f64) -> String {
-    let heading = format!("One day of six servers with generated loads, {speed:.0} times as fast");
+    let heading =
+        format!("Not the default: six billed VMs with generated loads, {speed:.0} times as fast");
     let mut text = format!(
         "{}{:>w$}\n {} wanted   {} given beyond that   · what fixed sizes would hold beyond that\n",
         styled(BOLD, &heading),
@@ -194,7 +195,7 @@ pub(crate) fn bill(day: &Day) -> String {
     );
     for (name, way) in [
         ("vm-autoscale", Way::Agent),
-        ("the same, fixed sizes", Way::Fixed),
+        ("good fixed sizes", Way::Fixed),
         ("proxmox-vm-autoscale", Way::Predecessor),
     ] {
         let figures_of = |resource| {

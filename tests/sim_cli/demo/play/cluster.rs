@@ -24,8 +24,9 @@ use pve_sim::node::scenario::{ContainerSpec, Load, NodeSpec, OtherSpec, Scenario
 const HA_SPEED: f64 = 10.0;
 /// The time between two rounds of its manager: ten seconds in Proxmox VE.
 const HA_ROUND: Duration = Duration::from_secs(1);
+pub(crate) const VMS_OF_A_NODE: usize = 6;
 /// The VMs of each node: the name, and the need in cores and in MiB. Their page caches fill the rest of their 8 GiB.
-const VMS: [(&str, f64, f64); 6] = [
+const VMS: [(&str, f64, f64); VMS_OF_A_NODE] = [
     ("web", 1.0, 1800.0),
     ("db", 1.5, 3400.0),
     ("app", 0.8, 2400.0),
@@ -38,7 +39,7 @@ const OWN_LINKS: [&str; 3] = ["local", "qemu-server", "lxc"];
 
 /// The running nodes with their agents.
 #[derive(Debug)]
-pub(super) struct Cluster {
+pub(crate) struct Cluster {
     nodes: BTreeMap<String, Stage>,
     online: BTreeMap<String, bool>,
     ha: Manager,
@@ -49,7 +50,7 @@ pub(super) struct Cluster {
 
 impl Cluster {
     /// Starts the nodes `pve1`, `pve2` and so on. All VMs are under high availability; the containers are not.
-    pub(super) async fn start(count: u32) -> Result<Self> {
+    pub(crate) async fn start(count: u32) -> Result<Self> {
         let mut cluster = Self {
             nodes: BTreeMap::new(),
             online: (1..=count).map(|number| (name(number), true)).collect(),
@@ -87,12 +88,12 @@ impl Cluster {
     }
 
     /// The root directory of the first node.
-    pub(super) fn first_root(&self) -> PathBuf {
+    pub(crate) fn first_root(&self) -> PathBuf {
         self.dir.path().join(name(1))
     }
 
     /// Carries out `power` and runs high availability. Ends only with an error.
-    pub(super) async fn run(&mut self) -> Result<()> {
+    pub(crate) async fn run(&mut self) -> Result<()> {
         let mut next_round = Instant::now();
         loop {
             for name in Vec::from_iter(self.nodes.keys().cloned()) {
