@@ -48,7 +48,9 @@ pub use notes::{
     Occasion, Rewrite, UnknownLine, is_only_record, restore_command_from_notes, unknown_line,
 };
 pub use overview::{NodeOverview, Overview, VmOverview};
-pub use preparation::{Conflict, NextStart, OwnedConfig, Repair};
+pub use preparation::{
+    Conflict, NextStart, OwnedConfig, Repair, Resize, ResizeLimits, ResizePlan, rightsized,
+};
 pub use read_only::{DryRunChanges, ReadOnly};
 pub use release_requests::{
     ReleaseRequest, end_release, is_outdated, note_managed, request_release, requested_releases,
