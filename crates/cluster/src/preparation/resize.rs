@@ -503,3 +503,6 @@ impl OwnedConfig {
         Ok(record.write(files, self.vm)?)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -190,3 +190,6 @@ pub fn live_options(
     }
     options
 }
+
+#[cfg(test)]
+mod tests;
