@@ -1,5 +1,7 @@
 //! `vm-autoscale manage GUEST…`: the daemon opts guests in by a tag. They keep their other tags.
 
+mod reach;
+
 use hyper::Method;
 use serde::Serialize;
 use serde_json::json;
@@ -34,6 +36,9 @@ pub(super) struct Args {
     /// The same for memory: ..150% or 2GiB..16GiB
     #[arg(long, value_name = "MIN..MAX", value_parser = limits::<Bound<Mib>>)]
     memory: Option<RequestedLimits<Bound<Mib>>>,
+    /// Also stage what the VMs need to reach their maximums, for their next power cycle, as `prepare --yes` does
+    #[arg(long)]
+    prepare: bool,
 }
 
 /// The result of `manage` for a selection other than one VMID.
@@ -98,7 +103,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
 
 fn opt_in(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<Managed, Failure> {
     let path = format!("guests/{}/{}/manage", guest.kind.key(), guest.id);
-    let fields = json!({ "profile": args.profile, "cpu": args.cpu, "memory": args.memory });
+    let fields = json!({ "profile": args.profile, "cpu": args.cpu, "memory": args.memory, "prepare": args.prepare.then_some(true) });
     agent::send_command(layout, Method::POST, &path, fields)
 }
 
@@ -119,6 +124,8 @@ pub(super) fn unknown_profile_of(layout: &Layout, vm: VmId) -> Option<String> {
 
 fn text(layout: &Layout, managed: &Managed) -> String {
     let gets = prospect::describe(layout, managed.vmid, |gets| gets.lines()).unwrap_or_default();
+    let gets =
+        gets + &reach::sentences(managed) + &reach::next_steps(std::slice::from_ref(managed));
     let (kind, vm, profile) = (managed.kind, managed.vmid, &managed.profile);
     match &managed.command {
         None => format!("{kind} {vm} was already managed with the profile {profile}.\n{gets}"),
@@ -133,9 +140,10 @@ fn text(layout: &Layout, managed: &Managed) -> String {
 fn line(layout: &Layout, guest: &SelectedGuest, managed: &Managed) -> String {
     let gets = prospect::describe(layout, guest.id, |gets| format!(": {}", gets.sizes()))
         .unwrap_or_default();
+    let reach = reach::sentences(managed);
     match managed.command {
-        Some(_) => format!("{guest} is now managed{gets}.\n"),
-        None => format!("{guest} was already managed{gets}.\n"),
+        Some(_) => format!("{guest} is now managed{gets}.\n{reach}"),
+        None => format!("{guest} was already managed{gets}.\n{reach}"),
     }
 }
 
@@ -155,6 +163,7 @@ fn summary(result: &ManagedGuests) -> String {
         }
     }
     text += ".\n";
+    text += &reach::next_steps(&result.guests);
     if new > 0 {
         text += "Watch with `vm-autoscale status`; undo with `vm-autoscale release --all`.\n";
     }

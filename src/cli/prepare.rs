@@ -1,6 +1,6 @@
 //! `vm-autoscale prepare GUEST…`: shows, stages or takes back the settings that let VMs reach their limits while they run.
 
-mod text;
+pub(super) mod text;
 
 use std::io::IsTerminal;
 
@@ -103,6 +103,7 @@ fn prepare(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<Prepar
         undo: args.undo,
         deflate_on_oom: args.deflate_on_oom,
         only_needed: args.selection.single().is_none() && !args.undo,
+        limits: Default::default(),
     };
     match args.writes() {
         true if args.offline => Ok(block_on(offline::prepare(layout, order))??),

@@ -44,19 +44,26 @@ fn fault<T: Scalar + Copy + Ord>(
     ))
 }
 
-/// Stores `limits` for `vm`, which is opted in.
-pub(super) async fn store(users: Users, vm: VmId, limits: AdminLimits) -> Result<(), ApiProblem> {
+/// Stores `limits` for `vm`, which is opted in. Returns the earlier ones, unless `limits` are empty.
+pub(super) async fn store(
+    users: Users,
+    vm: VmId,
+    limits: AdminLimits,
+) -> Result<Option<AdminLimits>, ApiProblem> {
     if limits.is_empty() {
-        return Ok(());
+        return Ok(None);
     }
     let stored = pools::USER_SETTINGS.run(move || {
-        users.change(vm, clock::now(), |settings| {
+        let mut earlier = None;
+        let changed = users.change(vm, clock::now(), |settings| {
+            earlier = Some(settings.limits.admin);
             settings.limits.admin.update(limits);
             Ok(())
-        })
+        });
+        changed.map(|()| earlier)
     });
     let (code, why) = match stored.await {
-        Ok(Ok(())) => return Ok(()),
+        Ok(Ok(earlier)) => return Ok(earlier),
         Ok(Err(problem)) => (problem.code, problem.message),
         Err(why) => (ProblemCode::Unavailable, why.to_string()),
     };

@@ -1,42 +1,114 @@
 //! Opts a VM in: adds the tag that the configuration selects, and keeps the VM's other tags. A released guest of
 //! `select.vms` needs no tag: it only loses its mark.
 
+use super::release::requests::note_managed;
 use super::release::without_opt_in;
-use super::{Context, Daemon, admin_limits, queue, records, tag_rights};
+use super::{Context, Daemon, PrepareOrder, admin_limits, prepare, queue, records, tag_rights};
 use vm_autoscale_api::{Answer, ApiProblem, CallerRights, Managed, ProblemCode, Request};
 use vm_autoscale_cluster::released_path;
 use vm_autoscale_cluster::restore::Step;
+use vm_autoscale_model::present::detail::ALREADY_MANAGED;
 use vm_autoscale_model::{AdminLimits, Candidate, OutcomeCause, Selection, Settings, VmId};
 use vm_autoscale_pve::Datacenter;
 
-pub(super) fn start(
-    daemon: &mut dyn Daemon,
-    request: Request,
-    vm: VmId,
-    profile: Option<String>,
-    limits: AdminLimits,
-) {
-    if let Err(problem) = admin_limits::check(&limits, &request.rights) {
+/// The work of one `manage`.
+#[derive(Debug, Clone)]
+pub(super) struct ManageOrder {
+    pub(super) vm: VmId,
+    pub(super) profile: Option<String>,
+    pub(super) limits: AdminLimits,
+    /// Whether to stage what the VM needs to reach its maximums.
+    pub(super) prepare: bool,
+    pub(super) dry_run: bool,
+}
+
+pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: ManageOrder) {
+    let (vm, dry_run) = (order.vm, order.dry_run);
+    if let Err(problem) = admin_limits::check(&order.limits, &request.rights) {
         return queue::finish(daemon, request, Err(problem));
+    }
+    let (context, rights) = (daemon.context(), request.rights.clone());
+    let users = daemon.users().clone();
+    let work = async move {
+        let mut managed = manage(&context, &rights, &order).await?;
+        if !dry_run {
+            // A user who may not cancel a release must not do it by repeating an opt-in.
+            if managed.command.is_some() || rights == CallerRights::Admin {
+                note_managed(&context.layout, vm).await;
+            }
+            managed.earlier_limits = admin_limits::store(users, vm, order.limits).await?;
+        }
+        Ok(add_reach(&context, &order, managed).await)
+    };
+    let answer = |managed: Managed| Answer::Managed(managed.into());
+    if dry_run {
+        return queue::spawn(
+            daemon,
+            work,
+            move |daemon, result: Result<_, ApiProblem>| {
+                queue::finish(daemon, request, result.flatten().map(answer))
+            },
+        );
     }
     let Some(request) = queue::when_free(daemon, request, vm) else {
         return;
     };
     records::record_start(daemon, &request);
-    let (context, rights) = (daemon.context(), request.rights.clone());
-    let users = daemon.users().clone();
-    let work = async move {
-        let managed = manage(&context, &rights, vm, profile.as_deref()).await?;
-        admin_limits::store(users, vm, limits)
-            .await
-            .map(|()| managed)
-    };
     queue::spawn_setting_options(daemon, vm, work, move |daemon, result| {
+        // The guest is also managed if only its preparation has failed.
         if result.is_ok() {
             daemon.activity_mut().note_managed(vm);
         }
-        queue::finish_after_decision(daemon, request, result.map(Answer::Managed), is_shown);
+        queue::finish_after_decision(daemon, request, result.flatten().map(answer), is_shown);
     });
+}
+
+/// Adds how far the guest can grow, and prepares it if the `order` asks for that.
+///
+/// # Errors
+/// The preparation failed.
+async fn add_reach(
+    context: &Context,
+    order: &ManageOrder,
+    mut managed: Managed,
+) -> Result<Managed, ApiProblem> {
+    let Context {
+        layout,
+        node,
+        settings,
+        executor,
+    } = context;
+    let needed = PrepareOrder {
+        vm: order.vm,
+        undo: false,
+        deflate_on_oom: false,
+        only_needed: true,
+        limits: order.limits,
+    };
+    let executor = (order.prepare && !order.dry_run).then_some(executor);
+    match prepare::prepare(executor, layout, node, settings, needed).await {
+        Ok(prepared) => {
+            managed.reach = prepared.reach.clone();
+            managed.preparation = order.prepare.then_some(prepared);
+        }
+        Err(why) if order.dry_run => return Err(ApiProblem::new(ProblemCode::Failed, why)),
+        Err(why) if order.prepare => {
+            let why = format!("the guest is managed, but not prepared ({why}); repeat the command");
+            return Err(ApiProblem::new(ProblemCode::Failed, why));
+        }
+        // `doctor` reports a guest that cannot be examined.
+        Err(_) => {}
+    }
+    Ok(managed)
+}
+
+/// What the command has done, for the history.
+pub(super) fn detail(managed: &Managed) -> String {
+    let opt_in = managed.command.as_deref().unwrap_or(ALREADY_MANAGED);
+    match managed.preparation.as_ref().filter(|it| it.done) {
+        Some(prepared) => format!("{opt_in}; {}", prepare::detail(prepared)),
+        None => opt_in.to_owned(),
+    }
 }
 
 /// Whether the last decision knew the opt-in. A decision can have used old tags if /etc/pve was slow.
@@ -50,7 +122,8 @@ fn is_shown(daemon: &dyn Daemon, answer: &Answer) -> bool {
     matches!(selection, Some(Selection::Managed(own)) if own.profile == managed.profile)
 }
 
-/// Opts `vm` in, with `profile` if it is set. Changes nothing if the VM is already managed with this profile.
+/// Opts the guest in, with the profile of `order` if it has one. Changes nothing in a dry run, or if the guest is already
+/// managed with this profile.
 ///
 /// # Errors
 /// The caller may not change these tags, the configuration would not manage the VM with them or would select another
@@ -58,9 +131,9 @@ fn is_shown(daemon: &dyn Daemon, answer: &Answer) -> bool {
 async fn manage(
     context: &Context,
     rights: &CallerRights,
-    vm: VmId,
-    profile: Option<&str>,
+    order: &ManageOrder,
 ) -> Result<Managed, ApiProblem> {
+    let (vm, profile) = (order.vm, order.profile.as_deref());
     let Context {
         executor,
         layout,
@@ -75,17 +148,22 @@ async fn manage(
         return Err(refused(fault));
     }
 
+    let managed = |profile: String, command| Managed {
+        vmid: vm,
+        kind: config.kind(),
+        profile,
+        command,
+        reach: Default::default(),
+        preparation: None,
+        earlier_limits: None,
+    };
+
     let datacenter = &tag_rights::read_datacenter(layout).await?;
     let now = datacenter.candidate(vm, &config);
     if let Selection::Managed(own) = settings.selection(&now)
         && profile.is_none_or(|profile| profile == own.profile)
     {
-        return Ok(Managed {
-            vmid: vm,
-            kind: config.kind(),
-            profile: own.profile.clone(),
-            command: None,
-        });
+        return Ok(managed(own.profile.clone(), None));
     }
 
     let mut unmarked = now.clone();
@@ -94,14 +172,12 @@ async fn manage(
         && let Selection::Managed(own) = settings.selection(&unmarked)
         && profile.is_none_or(|profile| profile == own.profile)
     {
-        let removed = executor.mark_released(vm, false).await;
-        removed.map_err(failed)?;
-        return Ok(Managed {
-            vmid: vm,
-            kind: config.kind(),
-            profile: own.profile.clone(),
-            command: Some(format!("rm /etc/pve/{}", released_path(vm))),
-        });
+        if !order.dry_run {
+            let removed = executor.mark_released(vm, false).await;
+            removed.map_err(failed)?;
+        }
+        let command = format!("rm /etc/pve/{}", released_path(vm));
+        return Ok(managed(own.profile.clone(), Some(command)));
     }
 
     // `qm` writes the tags only if the configuration is still the one that is checked here.
@@ -130,6 +206,9 @@ async fn manage(
 
     let step = Step::Set(vec![("tags".to_owned(), tags.join(";"))]);
     let command = step.command(config.kind(), vm);
+    if order.dry_run {
+        return Ok(managed(profile, Some(command)));
+    }
     let set = executor
         .set_owner_options(vm, &config, &step.qm_options())
         .await;
@@ -138,12 +217,7 @@ async fn manage(
         let removed = executor.mark_released(vm, false).await;
         removed.map_err(failed)?;
     }
-    Ok(Managed {
-        vmid: vm,
-        kind: config.kind(),
-        profile,
-        command: Some(command),
-    })
+    Ok(managed(profile, Some(command)))
 }
 
 /// The tag that selects `profile`.

@@ -15,9 +15,11 @@ pub(crate) mod offline;
 mod pause;
 mod prepare;
 mod queue;
+mod reach;
 mod records;
 mod release;
 mod repair;
+pub(crate) mod rightsize;
 mod tag_rights;
 mod user_settings;
 mod users;
@@ -57,7 +59,21 @@ fn start(daemon: &mut dyn Daemon, request: Request) {
             vmid,
             profile,
             limits,
-        } => manage::start(daemon, request, vmid, profile, limits),
+            prepare,
+            dry_run,
+        } => {
+            let order = manage::ManageOrder {
+                vm: vmid,
+                profile,
+                limits,
+                prepare,
+                dry_run,
+            };
+            manage::start(daemon, request, order)
+        }
+        Command::Rightsize { vmid, .. } | Command::UndoRightsize { vmid, .. } => {
+            rightsize::start(daemon, request, vmid)
+        }
         Command::Prepare {
             vmid: vm,
             dry_run,
@@ -70,6 +86,7 @@ fn start(daemon: &mut dyn Daemon, request: Request) {
                 undo,
                 deflate_on_oom,
                 only_needed,
+                limits: Default::default(),
             };
             prepare::start(daemon, request, order, dry_run)
         }

@@ -1,6 +1,6 @@
 //! Stages the settings that a VM needs to reach its limits while it runs, and takes them back.
 
-use super::{Context, Daemon, next_start, queue, records};
+use super::{Context, Daemon, next_start, queue, reach, records};
 use vm_autoscale_act::Executor;
 use vm_autoscale_api::{Answer, ApiProblem, Prepared, ProblemCode, Request};
 use vm_autoscale_cluster::{self as cluster, Mounted, NextStart, OwnedConfig};
@@ -8,8 +8,8 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
 use vm_autoscale_model::present::detail::NOTHING_TO_SET;
 use vm_autoscale_model::{
-    Actor, CpuMethod, DeflateOnOom, GrowthRange, GuestKind, Limits, MemoryMethod, NodeName,
-    OutcomeCause, OwnerSettings, Resource, Settings, Span, Start, VmId, VmSettings,
+    Actor, AdminLimits, CpuMethod, DeflateOnOom, GrowthRange, GuestKind, Limits, MemoryMethod,
+    NodeName, OutcomeCause, OwnerSettings, Resource, Settings, Span, Start, VmId, VmSettings,
 };
 use vm_autoscale_observe::{inspect, inspect_for_owner};
 use vm_autoscale_pve::advice::{deflation, terraform};
@@ -23,6 +23,8 @@ pub(crate) struct PrepareOrder {
     pub(crate) deflate_on_oom: bool,
     /// Whether to leave out the levers that no limit asks for.
     pub(crate) only_needed: bool,
+    /// Limits of `manage` that are not stored, for a preview.
+    pub(crate) limits: AdminLimits,
 }
 
 pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: PrepareOrder, dry_run: bool) {
@@ -101,11 +103,13 @@ pub(super) async fn prepare(
     if let Some(executor) = executor {
         repair(executor, vm, false).await?;
     }
-    let (own, guest, fails_over, next_start) = read_shared(layout, node, settings, vm).await?;
+    let (own, guest, fails_over, next_start) = read_shared(layout, node, settings, order).await?;
     let notes = read_notes(&guest.text).unwrap_or_default();
     if guest.config.kind() == GuestKind::Lxc {
+        let growth = growth_of_container(&own, &guest.owner);
         return Ok(Prepared {
-            growth: growth_of_container(&own, &guest.owner),
+            growth,
+            reach: reach::of_container(growth, &own, &guest.owner),
             terraform: terraform::lines(&guest.config, &notes),
             ..unchanged(vm, &guest.config)
         });
@@ -115,6 +119,7 @@ pub(super) async fn prepare(
         false => own,
     };
     let found = inspect_for_owner(layout, node, vm, &own, Some(guest.owner), fails_over).await?;
+    let reach = reach::of_vm(&found, &own, &guest.owner);
     let mut advice = found.advice;
     let mut next = advice.applied_to(&guest.config.next_of_owner(&guest.owner));
     let deflate_on_oom = offer_deflation(&mut next, &mut advice, order.deflate_on_oom);
@@ -137,10 +142,13 @@ pub(super) async fn prepare(
         warnings: next_start.sentences(vm),
         start: advice.start,
         growth: advice.growth,
+        reach,
         deflate_on_oom,
         terraform: terraform::lines(&next, &notes),
         ..unchanged(vm, &guest.config)
     };
+
+    prepared.reach.needs_prepare = prepared.has_changes();
 
     // Set the options, then read back which of them wait for a power cycle.
     if let Some(executor) = executor
@@ -151,8 +159,8 @@ pub(super) async fn prepare(
             .await?;
         // In a stopped VM, memory hotplug is active at once, and does not show that the guest has never had it.
         repair(executor, vm, has_new_modules).await?;
-        prepared.done = true;
-        prepared.warnings = read_shared(layout, node, settings, vm)
+        (prepared.done, prepared.reach.needs_prepare) = (true, false);
+        prepared.warnings = read_shared(layout, node, settings, order)
             .await?
             .3
             .sentences(vm);
@@ -163,7 +171,11 @@ pub(super) async fn prepare(
     Ok(prepared)
 }
 
-async fn repair(executor: &Executor, vm: VmId, doubts_modules: bool) -> Result<(), String> {
+pub(super) async fn repair(
+    executor: &Executor,
+    vm: VmId,
+    doubts_modules: bool,
+) -> Result<(), String> {
     let repairs = executor.repair_next_start(vm, doubts_modules).await?;
     next_start::log(vm, &repairs);
     Ok(())
@@ -264,6 +276,7 @@ fn unchanged(vmid: VmId, config: &VmConfig) -> Prepared {
         done: false,
         pending: config.pending.clone(),
         growth: GrowthRange::default(),
+        reach: Default::default(),
         deflate_on_oom: DeflateOnOom::Unavailable,
         terraform: Default::default(),
         undone: None,
@@ -319,7 +332,7 @@ async fn read_shared(
     layout: &Layout,
     node: &NodeName,
     settings: &Settings,
-    vm: VmId,
+    PrepareOrder { vm, limits, .. }: PrepareOrder,
 ) -> Result<(VmSettings, OwnedConfig, bool, NextStart), String> {
     let (layout, node, settings) = (layout.clone(), node.clone(), settings.clone());
     let read = pools::PREPARE.run(move || -> Result<_, String> {
@@ -332,7 +345,9 @@ async fn read_shared(
         })?;
         let datacenter = Datacenter::read(&layout).map_err(|e| e.to_string())?;
         let own = settings.after_opt_in(&datacenter.candidate(vm, &guest.config))?;
-        let own = guest.with_limits(&files, own).map_err(|e| e.to_string())?;
+        let mut stored = guest.limits(&files).map_err(|e| e.to_string())?;
+        stored.admin.update(limits);
+        let own = own.with_limits(&stored);
         let own = own.for_guest(&guest.share_base(&files)).into_owned();
         let next_start = guest.next_start(&files, false).map_err(|e| e.to_string())?;
         Ok((own, guest, cluster::may_fail_over(&files, vm), next_start))

@@ -24,7 +24,7 @@ pub(super) fn record_end(
     request: &Request,
     result: &Result<Answer, ApiProblem>,
 ) {
-    if !matches!(request.command, Command::Prepare { dry_run: true, .. }) {
+    if !request.command.is_dry_run() {
         daemon.record_event(request.command.vm(), event_of(request, result));
     }
 }
@@ -90,10 +90,8 @@ fn outcome(result: &Result<Answer, ApiProblem>) -> (CommandOutcome, String) {
             (outcome, detail::applied(changes))
         }
         Ok(Answer::Waiting(waiting)) => (CommandOutcome::Waiting, waiting.why.clone()),
-        Ok(Answer::Managed(managed)) => done(match &managed.command {
-            Some(command) => command.clone(),
-            None => detail::ALREADY_MANAGED.to_owned(),
-        }),
+        Ok(Answer::Managed(managed)) => done(super::manage::detail(managed)),
+        Ok(Answer::SizesSet(set)) => done(super::rightsize::detail(set)),
         Ok(Answer::Prepared(prepared)) => done(super::prepare::detail(prepared)),
         Ok(Answer::Released(released)) => {
             let mut lines = released.commands.clone();

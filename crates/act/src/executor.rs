@@ -4,6 +4,7 @@
 mod decision;
 mod preparation;
 mod repayment;
+mod resize;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

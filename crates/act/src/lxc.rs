@@ -44,6 +44,8 @@ const STALLED: Duration = Duration::from_millis(100);
 /// `tests/real/containers.rs`, in which some shrinks left only 1 MiB.
 const LEAST_ROOM: Mib = Mib(8);
 
+const NO_LIMIT: &str = "the container runs without a memory limit";
+
 /// The time in which pvestatd moves a container to its CPUs: twice its interval of 10 s.
 const REBALANCED: Duration = Duration::from_secs(20);
 
@@ -105,7 +107,7 @@ impl Lxc {
         };
         let step = Mib::from_f64(has.as_f64() * SHRINK_SHARE).max(Mib(1));
         let next = has.saturating_sub(step).max(to);
-        let ran = self.shrink(vm, has, next).await;
+        let ran = self.shrink(vm, has, &[], next).await;
         if ran != CommandResult::Returned || next == to {
             return Some(ran);
         }
@@ -115,8 +117,33 @@ impl Lxc {
         (!is_lower).then(kept)
     }
 
-    /// Shrinks the memory in two steps, and reverts them at the first sign of harm.
-    async fn shrink(&self, vm: VmId, from: Mib, to: Mib) -> CommandResult {
+    /// Sets the memory to any size, or leaves it as it is. Only the soft limit goes down in small steps, so the
+    /// configuration has no other value in between.
+    pub(super) async fn resize_memory(&self, vm: VmId, to: Mib) -> CommandResult {
+        let _turn = match self.turns.wait(vm).await {
+            Ok(turn) => turn,
+            Err(why) => return CommandResult::NothingSet(why),
+        };
+        let group = self.group(vm);
+        let has = match group.memory_limit().await {
+            Ok(Some(has)) if has > to => has,
+            Ok(Some(_)) => return self.grow(vm, to).await,
+            // No shrink can be watched or reverted.
+            Ok(None) => return CommandResult::NothingSet(NO_LIMIT.to_owned().into()),
+            Err(e) if e.is_missing() => return self.set_memory(vm, to).await,
+            Err(e) => return unreadable(&e),
+        };
+        let filled = match group.memory().await {
+            Ok(memory) => Mib::from_bytes(memory.current),
+            Err(e) => return unreadable(&e),
+        };
+        let lower = |size: &Mib| Some(Mib((size.as_f64() * (1.0 - SHRINK_SHARE)) as u64));
+        let steps = std::iter::successors(lower(&filled), lower).take_while(|size| *size > to);
+        self.shrink(vm, has, &Vec::from_iter(steps), to).await
+    }
+
+    /// Shrinks the soft limit, by way of the sizes `through`, and then the hard limit. Reverts both at the first sign of harm.
+    async fn shrink(&self, vm: VmId, from: Mib, through: &[Mib], to: Mib) -> CommandResult {
         let group = self.group(vm);
         let had_soft_limit = match group.read(ContainerCgroup::has_soft_limit).await {
             Ok(had) => had,
@@ -132,7 +159,13 @@ impl Lxc {
             return CommandResult::Failed(OutcomeCause::NoteNotWritten(path, e.to_string()));
         }
         let restore = move |files: &ContainerCgroup| restore_soft_limit(files, had_soft_limit);
-        let ran = match try_soft_limit(&group, to, restore).await {
+        let lowered = async {
+            for size in through.iter().chain([&to]) {
+                try_soft_limit(&group, *size, restore).await?;
+            }
+            Ok(())
+        };
+        let ran = match lowered.await {
             Ok(()) => self.set_watched(vm, &group, from, to).await,
             Err(ran) => ran,
         };
@@ -313,7 +346,7 @@ impl Actuator for Lxc {
             },
             _ => match group.memory_limit().await {
                 Ok(Some(limit)) => Ok(Amount::Memory(limit)),
-                Ok(None) => return Reading::unknown("the container runs without a memory limit"),
+                Ok(None) => return Reading::unknown(NO_LIMIT),
                 Err(e) => Err(e),
             },
         };
@@ -336,7 +369,7 @@ impl Actuator for Lxc {
             // A shrink does not wait for its turn, because its decision would be outdated by then.
             (_, Amount::Memory(from), Amount::Memory(to)) if to < from => {
                 match self.turns.take_if_free(vm) {
-                    Ok(_turn) => self.shrink(vm, from, to).await,
+                    Ok(_turn) => self.shrink(vm, from, &[], to).await,
                     Err(why) => CommandResult::NothingSet(why),
                 }
             }

@@ -206,7 +206,7 @@ impl Setter {
 
     /// Updates the line in the notes of `vm`, and returns the new digest if the file was written. An error stops no
     /// change: the shared data have the baseline, and the next command writes the line.
-    async fn update_line(&self, vm: VmId, occasion: Occasion) -> Option<String> {
+    pub(super) async fn update_line(&self, vm: VmId, occasion: Occasion) -> Option<String> {
         let written = self.rewrite(vm, occasion, LINE_LOCK_TIMEOUT).await;
         written.unwrap_or_else(|why| {
             let kind = self.kind;

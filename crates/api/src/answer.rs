@@ -6,10 +6,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::access::{AccessError, MINUTE};
+use crate::sizes::{GuestReach, SizesSet};
 use vm_autoscale_history::HistoryError;
 use vm_autoscale_model::{
-    Allow, ChangeResult, DeflateOnOom, GrowthRange, GuestKind, Hint, Mib, Moment, NodeName, Pause,
-    ReleaseWarning, Setting, Start, TerraformLines, Undone, UserLimits, VmId,
+    AdminLimits, Allow, ChangeResult, DeflateOnOom, GrowthRange, GuestKind, Hint, Mib, Moment,
+    NodeName, Pause, ReleaseWarning, Setting, Start, TerraformLines, Undone, UserLimits, VmId,
 };
 
 /// The result of a command. The API sends it with status 200, and [`Answer::Waiting`] with 202.
@@ -25,9 +26,11 @@ pub enum Answer {
     /// The changes were made; each has its outcome.
     Applied(Vec<ChangeResult>),
     /// The VM is managed.
-    Managed(Managed),
+    Managed(Box<Managed>),
     /// The settings were made, or only shown.
     Prepared(Box<Prepared>),
+    /// The owner's size was changed, or the change is only shown.
+    SizesSet(SizesSet),
     /// The VM is no longer managed.
     Released(Released),
     /// The release was cancelled.
@@ -106,7 +109,7 @@ pub struct Reloaded {
 }
 
 /// A VM that opted in.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Managed {
     /// The VM.
     pub vmid: VmId,
@@ -117,6 +120,15 @@ pub struct Managed {
     pub profile: String,
     /// The command line that opted the VM in; `None` if it was already managed with this profile.
     pub command: Option<String>,
+    /// How far the guest can grow towards its maximums.
+    #[serde(default)]
+    pub reach: GuestReach,
+    /// The result of `prepare`, if the command has asked for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preparation: Option<Prepared>,
+    /// The limits from `manage` that the guest had before, if the command has limits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier_limits: Option<AdminLimits>,
 }
 
 /// The settings with which a VM can get more resources.
@@ -156,6 +168,9 @@ pub struct Prepared {
     /// How far the prepared guest can grow.
     #[serde(default)]
     pub growth: GrowthRange,
+    /// The same beside the maximums, and beside what the guest can reach now.
+    #[serde(default)]
+    pub reach: GuestReach,
     /// The state of `deflate-on-oom`. It is never part of `set` or `command`, since `args` can hold secrets.
     #[serde(default)]
     pub deflate_on_oom: DeflateOnOom,

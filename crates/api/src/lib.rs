@@ -20,6 +20,7 @@ mod route;
 mod router;
 mod routes;
 mod server;
+mod sizes;
 mod visible;
 
 pub use answer::{
@@ -33,3 +34,4 @@ pub use peers::{FromAllNodes, Missing, PeerRequest, Peers, Pending};
 pub use routes::{MOST_EVENTS, Session, routes};
 pub use server::{ReportFuture, Request, Server, Sources, StateFeed};
 pub use server::{WEB_USER, listen};
+pub use sizes::{GuestReach, LeftOut, Reach, SizesSet};

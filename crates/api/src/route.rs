@@ -20,6 +20,8 @@ use vm_autoscale_model::{Command, NodeName, Resource, VmId};
 pub(crate) const CPU: &str = "VM.Config.CPU";
 /// The privilege for changing the memory of a guest.
 pub(crate) const MEMORY: &str = "VM.Config.Memory";
+/// The privileges for an opt-in together with `prepare`.
+const MANAGE_AND_PREPARE: &[&str] = &["VM.Config.Options", CPU, MEMORY, "VM.Config.HWType"];
 
 /// One method of one path.
 pub(crate) struct Route {
@@ -267,11 +269,21 @@ impl Needs {
     /// The permission for `command`. No command is open to all.
     pub(crate) fn right_to(self, node: &NodeName, command: &Command) -> Right {
         let only = match command {
+            Command::Manage {
+                vmid,
+                prepare: true,
+                ..
+            } => return Right::on_vm(*vmid, MANAGE_AND_PREPARE),
             Command::Apply { resource, .. }
+            | Command::UndoRightsize { resource, .. }
             | Command::Withdraw { resource, .. }
             | Command::Unlimit { resource, .. } => *resource,
-            Command::Limit { memory: None, .. } => Some(Resource::Cpu),
-            Command::Limit { cpu: None, .. } => Some(Resource::Memory),
+            Command::Limit { memory: None, .. } | Command::Rightsize { memory: None, .. } => {
+                Some(Resource::Cpu)
+            }
+            Command::Limit { cpu: None, .. } | Command::Rightsize { cpu: None, .. } => {
+                Some(Resource::Memory)
+            }
             Command::Hint { at_least, .. } if at_least.len() == 1 => Some(at_least[0].resource()),
             _ => None,
         };

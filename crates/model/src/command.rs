@@ -120,6 +120,12 @@ pub enum Command {
         /// The limits for the guest.
         #[serde(default, skip_serializing_if = "crate::AdminLimits::is_empty")]
         limits: crate::AdminLimits,
+        /// Also prepare the VM for these limits.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        prepare: bool,
+        /// Only show the result.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        dry_run: bool,
     },
     /// Prepare a VM for larger sizes: hot-plug, NUMA, a higher ceiling.
     Prepare {
@@ -136,6 +142,26 @@ pub enum Command {
         /// Only the settings that the limits of the VM need.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         only_needed: bool,
+    },
+    /// Change the owner's size of a guest.
+    Rightsize {
+        /// The guest.
+        vmid: VmId,
+        /// The new number of cores.
+        cpu: Option<u32>,
+        /// The new memory.
+        memory: Option<Mib>,
+        /// Only show the result.
+        dry_run: bool,
+    },
+    /// Bring back the owner's size from before `rightsize`.
+    UndoRightsize {
+        /// The guest.
+        vmid: VmId,
+        /// Only this resource.
+        resource: Option<Resource>,
+        /// Only show the result.
+        dry_run: bool,
     },
     /// Restore the VM's own settings and stop managing the VM.
     Release {
@@ -224,6 +250,8 @@ impl Command {
             Self::Apply { vmid, .. }
             | Self::Manage { vmid, .. }
             | Self::Prepare { vmid, .. }
+            | Self::Rightsize { vmid, .. }
+            | Self::UndoRightsize { vmid, .. }
             | Self::Release { vmid, .. }
             | Self::CancelRelease { vmid }
             | Self::OrderRelease { vmid, .. }
@@ -236,6 +264,17 @@ impl Command {
                 None
             }
         }
+    }
+
+    /// Whether the command only shows what it would do.
+    pub fn is_dry_run(&self) -> bool {
+        matches!(
+            self,
+            Self::Manage { dry_run: true, .. }
+                | Self::Prepare { dry_run: true, .. }
+                | Self::Rightsize { dry_run: true, .. }
+                | Self::UndoRightsize { dry_run: true, .. }
+        )
     }
 
     /// The name of the command: `pause`, `cluster pause`, `apply`.
@@ -251,6 +290,8 @@ impl Command {
             Self::Apply { .. } => "apply",
             Self::Manage { .. } => "manage",
             Self::Prepare { .. } => "prepare",
+            Self::Rightsize { .. } => "rightsize",
+            Self::UndoRightsize { .. } => "undo rightsize",
             Self::Release { .. } => "release",
             Self::CancelRelease { .. } => "cancel release",
             Self::OrderRelease { .. } => "request release",

@@ -11,7 +11,7 @@ use vm_autoscale_model::present::counted;
 use vm_autoscale_model::{Amount, DeflateOnOom, GuestKind, Span, Start};
 use vm_autoscale_pve::advice::deflation::ARGUMENT;
 
-const CRASH: &str =
+pub(in crate::cli) const CRASH: &str =
     "A shutdown or a crash applies pending settings too. The agent never reboots.\n";
 
 pub(super) fn of_one(args: &Args, prepared: &Prepared) -> String {
@@ -212,7 +212,7 @@ fn range<T: Copy + Ord + Into<Amount>>(span: Option<Span<T>>) -> String {
 }
 
 /// The sentences about one guest, each with its label.
-fn remarks(prepared: &Prepared) -> impl Iterator<Item = (&'static str, String)> {
+pub(in crate::cli) fn remarks(prepared: &Prepared) -> impl Iterator<Item = (&'static str, String)> {
     let not_advised = prepared
         .not_advised
         .iter()

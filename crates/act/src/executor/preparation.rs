@@ -75,7 +75,7 @@ impl Executor {
         .await
     }
 
-    /// The options of `vm` whose pending values an undo or a repair has written.
+    /// The options of `vm` whose pending values `rightsize`, an undo or a repair has written.
     ///
     /// # Errors
     /// The configuration or the record cannot be read.
@@ -122,7 +122,7 @@ impl Executor {
     }
 
     /// Runs `edit` under the VM's lock, which also keeps the VM from starting, and tells it whether the VM runs.
-    async fn edit_file<T: Send + 'static>(
+    pub(super) async fn edit_file<T: Send + 'static>(
         &self,
         vm: VmId,
         edit: impl FnOnce(&OwnedConfig, &Mounted, bool) -> Result<T, Denied> + Send + 'static,
@@ -139,7 +139,7 @@ impl Executor {
         .await
     }
 
-    async fn with_shared_data<T: Send + 'static>(
+    pub(super) async fn with_shared_data<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Mounted) -> Result<T, Denied> + Send + 'static,
     ) -> Result<T, OutcomeCause> {

@@ -1,4 +1,4 @@
-//! The routes that opt a guest in, prepare it and release it.
+//! The routes that opt a guest in, prepare it, set its size and release it.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -7,7 +7,8 @@ use crate::answer::{ApiProblem, Cancelled};
 use crate::call::Call;
 use crate::fields::NoFields;
 use crate::route::{CPU, DaemonChecks, MEMORY, Needs, Output, Route};
-use vm_autoscale_model::{AdminLimits, Bound, Command, Cores, Mib, RequestedLimits};
+use crate::sizes::SizesSet;
+use vm_autoscale_model::{AdminLimits, Bound, Command, Cores, Mib, RequestedLimits, Resource};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -26,6 +27,13 @@ pub(super) fn routes() -> Vec<Route> {
         .summary("Changes settings that limit the VM, as `vm-autoscale prepare`")
         .action("prepare")
         .commands(Output::Printed("prepare"), prepare),
+        Route::post("guests/{kind}/{vmid}/rightsize", Needs::Resize)
+            .summary("Changes the owner's size of the guest, for example to the one that the report advises")
+            .action("rightsize")
+            .commands(Output::own::<SizesSet>("sizes-set"), rightsize),
+        Route::delete("guests/{kind}/{vmid}/rightsize", Needs::Resize)
+            .summary("Brings back the owner's size from before `rightsize`")
+            .commands(Output::own::<SizesSet>("sizes-set"), undo_rightsize),
         Route::post(
             "guests/{kind}/{vmid}/release",
             Needs::Guest(&[CPU, MEMORY, "VM.Config.Options"]),
@@ -52,6 +60,12 @@ struct ManageBody {
     cpu: Option<RequestedLimits<Bound<Cores>>>,
     /// The limits of the memory, in MiB or as shares. Needs Sys.Modify on /.
     memory: Option<RequestedLimits<Bound<Mib>>>,
+    /// Also stage what the VM needs to reach its maximums. Needs the privileges of `prepare`.
+    #[serde(default)]
+    prepare: bool,
+    /// Only show the result. It excludes `profile`.
+    #[serde(default)]
+    dry_run: bool,
 }
 
 fn manage(
@@ -60,13 +74,21 @@ fn manage(
         profile,
         cpu,
         memory,
+        prepare,
+        dry_run,
     }: ManageBody,
 ) -> Result<Command, ApiProblem> {
     let vmid = call.vm()?;
+    if dry_run && profile.is_some() {
+        let why = "it cannot be combined with profile";
+        return Err(ApiProblem::field("dry_run", why.to_owned()));
+    }
     Ok(Command::Manage {
         vmid,
         profile,
         limits: AdminLimits { cpu, memory },
+        prepare,
+        dry_run,
     })
 }
 
@@ -102,6 +124,47 @@ fn prepare(
         undo,
         deflate_on_oom,
         only_needed,
+    })
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct RightsizeBody {
+    /// The new number of cores.
+    cpu: Option<u32>,
+    /// The new memory, in MiB.
+    memory: Option<Mib>,
+    /// Only show the result.
+    #[serde(default)]
+    dry_run: bool,
+}
+
+fn rightsize(call: &Call, body: RightsizeBody) -> Result<Command, ApiProblem> {
+    if body.cpu.is_none() && body.memory.is_none() {
+        let why = "the request needs a size for cpu (cores) or memory (MiB)";
+        return Err(ApiProblem::field("cpu", why.to_owned()));
+    }
+    Ok(Command::Rightsize {
+        vmid: call.vm()?,
+        cpu: body.cpu,
+        memory: body.memory,
+        dry_run: body.dry_run,
+    })
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct UndoRightsizeBody {
+    /// Only this resource.
+    resource: Option<Resource>,
+    /// Only show the result.
+    #[serde(default)]
+    dry_run: bool,
+}
+
+fn undo_rightsize(call: &Call, body: UndoRightsizeBody) -> Result<Command, ApiProblem> {
+    Ok(Command::UndoRightsize {
+        vmid: call.vm()?,
+        resource: body.resource,
+        dry_run: body.dry_run,
     })
 }
 

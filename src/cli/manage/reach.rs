@@ -1,0 +1,97 @@
+//! The sentences of `manage` about the maximums: what a guest can reach now, what it cannot, and the next step.
+
+use crate::cli::prepare::text::{CRASH, remarks};
+use crate::cli::words::ranges;
+use vm_autoscale_api::{GuestReach, Managed, Reach};
+
+/// `4 cores and 6 GiB`: the sizes that `pick` takes from the resources of `reach`.
+fn sizes(reach: &GuestReach, pick: impl Fn(Reach) -> Option<f64>) -> Option<String> {
+    let size = |(resource, it): (vm_autoscale_model::Resource, Reach)| {
+        Some(resource.amount(pick(it)?).to_string())
+    };
+    let sizes = Vec::from_iter(reach.resources().filter_map(size));
+    (!sizes.is_empty()).then(|| sizes.join(" and "))
+}
+
+/// The sizes that only `prepare` and a power cycle add.
+fn after_power_cycle(reach: &GuestReach) -> Option<String> {
+    sizes(reach, |it| {
+        (it.prepared > it.now.unwrap_or(it.size)).then_some(it.prepared)
+    })
+}
+
+/// Indented sentences about one guest; empty if no maximum is above its size.
+pub(super) fn sentences(managed: &Managed) -> String {
+    let reach = &managed.reach;
+    let short = |it: Reach| it.now.filter(|now| *now < it.maximum);
+    let reached = sizes(reach, |it| it.now.filter(|now| *now >= it.maximum));
+    let missed = sizes(reach, short).zip(sizes(reach, |it| short(it).map(|_| it.maximum)));
+    let mut lines = Vec::new();
+    lines.extend(reached.map(|most| format!("It can reach its maximum of {most} now")));
+    lines.extend(
+        missed.map(|(now, most)| format!("It can reach only {now} now, not its maximum of {most}")),
+    );
+    lines.extend(
+        after_power_cycle(reach).map(|most| match reach.needs_prepare {
+            true => format!("With --prepare and a power cycle, it can reach {most}"),
+            false => format!("After its next power cycle, it can reach {most}"),
+        }),
+    );
+    match &managed.preparation {
+        Some(prepared) => {
+            let staged = prepared.command.as_ref().filter(|_| prepared.done);
+            lines.extend(staged.map(|command| format!("Staged: {command}")));
+            lines.extend(remarks(prepared).map(|(label, remark)| format!("{label}: {remark}")));
+            if prepared.done && prepared.terraform.detected {
+                lines.push(format!(
+                    "Terraform would take that back: see `vm-autoscale prepare {} --terraform`",
+                    managed.vmid
+                ));
+            }
+        }
+        None if reach.resources().any(|(_, it)| it.prepared < it.maximum) => {
+            lines.extend(
+                reach
+                    .not_advised
+                    .iter()
+                    .map(|why| format!("Not advised: {why}")),
+            );
+        }
+        None => {}
+    }
+    lines.iter().map(|line| format!("  {line}.\n")).collect()
+}
+
+/// The commands that let `guests` reach more, and the one that takes a preparation back.
+pub(super) fn next_steps(guests: &[Managed]) -> String {
+    let those = |is: &dyn Fn(&Managed) -> bool| {
+        let ids = Vec::from_iter(guests.iter().filter(|it| is(it)).map(|it| it.vmid));
+        (!ids.is_empty()).then(|| (ids.len(), ranges(&ids)))
+    };
+    let gains = |it: &Managed| after_power_cycle(&it.reach).is_some();
+    let is_staged = |it: &Managed| it.preparation.as_ref().is_some_and(|it| it.done);
+    let runs = |it: &Managed| it.reach.resources().any(|(_, it)| it.now.is_some());
+    let waits = |it: &Managed| {
+        let is_pending = it
+            .preparation
+            .as_ref()
+            .is_some_and(|it| it.done && !it.pending.is_empty());
+        is_pending || gains(it) && runs(it) && !it.reach.needs_prepare
+    };
+    let mut text = String::new();
+    if let Some((_, ids)) = those(&|it| gains(it) && it.reach.needs_prepare) {
+        text += &format!(
+            "`vm-autoscale manage {ids} --prepare` stages the rest for the next power cycle.\n"
+        );
+    }
+    if let Some((count, ids)) = those(&waits) {
+        let vm = if count == 1 { ids.as_str() } else { "VMID" };
+        text += &format!(
+            "A power cycle is due for {ids}: `qm reboot {vm}`; a reboot inside the guest is not enough.\n{CRASH}"
+        );
+    }
+    if let Some((_, ids)) = those(&is_staged) {
+        text += &format!("`vm-autoscale prepare {ids} --undo` takes the preparation back.\n");
+    }
+    text
+}

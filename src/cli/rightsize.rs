@@ -1,0 +1,203 @@
+//! `vm-autoscale rightsize GUEST…`: shows, sets or takes back the sizes that the report advises.
+
+mod text;
+
+use hyper::Method;
+use serde::Serialize;
+use serde_json::json;
+
+use super::output::OutputFormat;
+use super::progress::Progress;
+use super::selection::{SelectedGuest, Selection};
+use super::{CommandResult, Exit, Failure, agent, block_on, print_stderr, report, show};
+use crate::commands::rightsize::without_daemon;
+use vm_autoscale_api::{LeftOut, SizesSet};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::report::{GuestNeed, NoAdvice, ResourceNeed, SizeVerdict};
+use vm_autoscale_model::{Command, Cores, Mib, Resource, VmId};
+use vm_autoscale_record::logging;
+use vm_autoscale_report::words;
+
+/// Show or set the sizes that the report advises
+///
+/// Oversized guests get less memory, and starved guests more memory or cores. A smaller size needs a week of evidence without
+/// a shortage at that size. A container changes at once. A running VM shrinks with its next power cycle, also one after a
+/// crash, and grows at once if it has hotplug or a balloon with room. The agent never reboots a guest. For a managed or
+/// prepared guest, this changes the owner's size. The command needs no opt-in and no running agent.
+///
+/// Without --yes, the exit code is 3 if there is a size to set. With --undo, it is 3 if a guest keeps its size.
+#[derive(Debug, clap::Args)]
+#[group(skip)]
+#[command(group = Selection::required())]
+pub(super) struct Args {
+    #[command(flatten)]
+    pub(super) selection: Selection,
+    /// Set the sizes; without this option they are only shown
+    #[arg(long)]
+    yes: bool,
+    /// Also take idle cores away, although they cost the node nothing
+    #[arg(long)]
+    idle_cores: bool,
+    /// Bring back the earlier sizes, before or after the power cycle; needs no --yes
+    #[arg(long, conflicts_with = "idle_cores")]
+    undo: bool,
+    /// Whether no daemon runs.
+    #[arg(skip)]
+    pub(super) offline: bool,
+}
+
+impl Args {
+    /// Whether the command changes guests.
+    pub(super) fn writes(&self) -> bool {
+        self.yes || self.undo
+    }
+}
+
+/// The result of `rightsize`.
+#[derive(Debug, Serialize, schemars::JsonSchema)]
+pub(super) struct RightsizedGuests {
+    /// The result for each guest that did not fail.
+    guests: Vec<RightsizedGuest>,
+    /// One message for each guest or argument that failed.
+    failures: Vec<String>,
+}
+
+/// The result of `rightsize` for one guest.
+#[derive(Debug, Serialize, schemars::JsonSchema)]
+struct RightsizedGuest {
+    #[serde(flatten)]
+    set: SizesSet,
+    /// The name of the guest.
+    name: String,
+    /// The occupied memory that the node gets back.
+    freed_mib: Mib,
+    /// The guest in the report from which its sizes come; null for an undo.
+    evidence: Option<GuestNeed>,
+}
+
+pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
+    let selected = args.selection.resolve(layout)?;
+    let mut result = RightsizedGuests {
+        guests: Vec::new(),
+        failures: selected.not_here(),
+    };
+    let _log = args.offline.then(|| logging::to_journal(layout));
+    let needs = match args.undo {
+        true => None,
+        false => Some(report::make(&Default::default(), layout, &selected)?),
+    };
+
+    let progress = Progress::new(selected.here.len(), "guest");
+    for (done, guest) in selected.here.iter().enumerate() {
+        progress.show(done);
+        let mut all = needs.iter().flat_map(|report| &report.guests);
+        let need = all.find(|need| need.vmid == guest.id);
+        let set = match need {
+            Some(need) => set_advised(args, layout, guest, need),
+            None if args.undo => undo(args, layout, guest),
+            None => Err("the report has no entry for it".into()),
+        };
+        match set {
+            Ok(set) => result.guests.push(RightsizedGuest {
+                freed_mib: match (need, set.memory) {
+                    (Some(need), Some(change)) if change.to < change.from => need.freed_mib,
+                    _ => Mib::ZERO,
+                },
+                set,
+                name: guest.name.clone(),
+                evidence: need.cloned(),
+            }),
+            Err(failure) => result
+                .failures
+                .push(format!("{guest}: {}", failure.message)),
+        }
+    }
+    progress.end();
+
+    result.failures.iter().for_each(print_stderr);
+    let notes = needs.map(|report| report.notes).unwrap_or_default();
+    let shown = show(format, &result, || text::text(args, &result, &notes));
+    let needs_attention = |RightsizedGuest { set, .. }: &RightsizedGuest| match args.undo {
+        true => !set.left_out.is_empty(),
+        false => !args.yes && set.changes().next().is_some(),
+    };
+    Ok(match result.failures.is_empty() {
+        true => shown.or_attention(result.guests.iter().any(needs_attention)),
+        false => Exit::Failed,
+    })
+}
+
+fn set_advised(
+    args: &Args,
+    layout: &Layout,
+    guest: &SelectedGuest,
+    need: &GuestNeed,
+) -> Result<SizesSet, Failure> {
+    let idle = need.cpu.least;
+    let idle = idle.filter(|_| args.idle_cores && has_idle_cores(&need.cpu));
+    let cpu = need.cpu.advised.or(idle);
+    let cpu = cpu.map(|cores| Cores::from_f64(cores).ceil());
+    let memory = need.memory.advised.map(Mib::from_f64);
+    let command = |dry_run| Command::Rightsize {
+        vmid: guest.id,
+        cpu,
+        memory,
+        dry_run,
+    };
+    let mut set = match (cpu, memory) {
+        (None, None) => SizesSet::unchanged(guest.id, guest.kind),
+        _ if args.yes && !args.offline => {
+            let fields = json!({ "cpu": cpu, "memory": memory });
+            agent::send_command(layout, Method::POST, &path(guest), fields)?
+        }
+        _ => here(layout, guest.id, command(!args.yes))?,
+    };
+    for resource in Resource::ALL {
+        let why = reason_for_no_size(resource, need.resource(resource));
+        set.left_out
+            .extend(why.map(|why| LeftOut { resource, why }));
+    }
+    Ok(set)
+}
+
+fn has_idle_cores(cpu: &ResourceNeed) -> bool {
+    cpu.no_advice == Some(NoAdvice::GainsNothing)
+}
+
+/// The reason why the report advises no size, unless the size fits or only idle cores are at stake.
+fn reason_for_no_size(resource: Resource, need: &ResourceNeed) -> Option<String> {
+    match (resource, need.verdict) {
+        _ if need.advised.is_some() || has_idle_cores(need) => None,
+        (Resource::Memory, SizeVerdict::Stopped) => Some("it does not run".to_owned()),
+        (Resource::Memory, SizeVerdict::Unknown) => Some(match need.missing.last() {
+            Some(why) => format!("its need is unknown: {why}"),
+            None => "its need is unknown".to_owned(),
+        }),
+        _ => words::no_advice(resource, need),
+    }
+}
+
+/// A guest with nothing to take back gets no command, and so no event.
+fn undo(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<SizesSet, Failure> {
+    let command = |dry_run| Command::UndoRightsize {
+        vmid: guest.id,
+        resource: None,
+        dry_run,
+    };
+    let shown = here(layout, guest.id, command(true))?;
+    if shown.changes().next().is_none() {
+        return Ok(shown);
+    }
+    match args.offline {
+        true => here(layout, guest.id, command(false)),
+        false => agent::send_command(layout, Method::DELETE, &path(guest), json!({})),
+    }
+}
+
+fn here(layout: &Layout, vm: VmId, command: Command) -> Result<SizesSet, Failure> {
+    Ok(block_on(without_daemon(layout, vm, command))??)
+}
+
+fn path(guest: &SelectedGuest) -> String {
+    format!("guests/{}/{}/rightsize", guest.kind.key(), guest.id)
+}

@@ -1,0 +1,158 @@
+//! The text of `rightsize`: one table of the changes, the reasons for the guests that are left out, and the next step.
+
+use std::collections::BTreeMap;
+
+use super::{Args, RightsizedGuest, RightsizedGuests, has_idle_cores};
+use crate::cli::prepare::text::CRASH;
+use crate::cli::table::{Table, terminal_width};
+use crate::cli::words::{number, ranges};
+use vm_autoscale_model::present::counted;
+use vm_autoscale_model::report::{GuestNeed, Resized};
+use vm_autoscale_model::{Mib, Resource, VmId};
+use vm_autoscale_report::words;
+
+/// `notes` are those of the report.
+pub(super) fn text(args: &Args, result: &RightsizedGuests, notes: &[String]) -> String {
+    let has_change = |guest: &&RightsizedGuest| guest.set.changes().next().is_some();
+    let changed = Vec::from_iter(result.guests.iter().filter(has_change));
+    let parts = [
+        table(args, &changed),
+        remarks(&result.guests, notes),
+        summary(args, result, &changed),
+    ];
+    Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join("\n")
+}
+
+fn table(args: &Args, guests: &[&RightsizedGuest]) -> String {
+    if guests.is_empty() {
+        return String::new();
+    }
+    // A column without width is left out.
+    let of_report = |width| if args.undo { 0 } else { width };
+    let columns = [
+        ("GUEST", 12),
+        ("NAME", 12),
+        ("CORES", 9),
+        ("GiB", 13),
+        ("FREED", of_report(6)),
+        ("WHEN", 22),
+        ("EVIDENCE", of_report(usize::MAX)),
+    ];
+    let mut table = Table::new(&columns).keep_last();
+    for guest in guests {
+        let (set, need) = (&guest.set, guest.evidence.as_ref());
+        let freed = match guest.freed_mib {
+            Mib::ZERO => "-".to_owned(),
+            freed => words::number(Resource::Memory, freed.as_f64()),
+        };
+        let reasons = need.map(|need| set.changes().map(|(it, _)| evidence(it, need)));
+        table.row(vec![
+            format!("{} {}", set.kind, set.vmid).into(),
+            guest.name.as_str().into(),
+            size(Resource::Cpu, set.cpu, need).into(),
+            size(Resource::Memory, set.memory, need).into(),
+            freed.into(),
+            when(set.cpu, set.memory).into(),
+            Vec::from_iter(reasons.into_iter().flatten())
+                .join("; ")
+                .into(),
+        ]);
+    }
+    table.render(terminal_width())
+}
+
+/// `8 → 2.5`, or `8` for a size that stays.
+fn size(resource: Resource, change: Option<Resized>, need: Option<&GuestNeed>) -> String {
+    let shown = |size: f64| number(resource.amount(size));
+    let stays = need.and_then(|need| need.resource(resource).configured);
+    match change {
+        Some(change) => format!("{} → {}", shown(change.from), shown(change.to)),
+        None => stays.map_or("-".to_owned(), shown),
+    }
+}
+
+fn when(cpu: Option<Resized>, memory: Option<Resized>) -> &'static str {
+    match [cpu, memory].map(|change| change.map(|it| it.staged)) {
+        [Some(true), Some(false)] => "cores at power cycle",
+        [Some(false), Some(true)] => "memory at power cycle",
+        [Some(true), _] | [_, Some(true)] => "power cycle",
+        _ => "now",
+    }
+}
+
+/// `peak 1.4 GiB in 14 days`, or `starved of CPU`.
+fn evidence(resource: Resource, guest: &GuestNeed) -> String {
+    let need = guest.resource(resource);
+    let peak = need.peak.unwrap_or_default();
+    let peak = match resource {
+        _ if need.is_starved() => return format!("starved of {resource}"),
+        Resource::Cpu => format!("{} cores", words::number(resource, peak)),
+        Resource::Memory => words::gib(Mib::from_f64(peak)),
+    };
+    match need.days as usize {
+        0 => format!("peak {peak} in less than a day"),
+        days => format!("peak {peak} in {}", counted(days, "day")),
+    }
+}
+
+/// The warnings and the reasons, each once with its guests.
+fn remarks(guests: &[RightsizedGuest], notes: &[String]) -> String {
+    let mut by_remark: BTreeMap<_, Vec<VmId>> = BTreeMap::new();
+    for RightsizedGuest { set, .. } in guests {
+        let left_out = set.left_out.iter();
+        let left_out = left_out.map(|it| (format!("Left out, {} of", it.resource), &it.why));
+        let warnings = set.warnings.iter();
+        for remark in left_out.chain(warnings.map(|it| ("Warning for".to_owned(), it))) {
+            by_remark.entry(remark).or_default().push(set.vmid);
+        }
+    }
+    let lines = by_remark.into_iter();
+    let lines = lines.map(|((label, why), ids)| format!("{label} {}: {why}.\n", ranges(&ids)));
+    lines
+        .chain(notes.iter().map(|note| format!("{note}\n")))
+        .collect()
+}
+
+fn summary(args: &Args, result: &RightsizedGuests, changed: &[&RightsizedGuest]) -> String {
+    let verb = match (args.undo, args.yes) {
+        (true, _) => "undone",
+        (_, true) => "resized",
+        _ => "to resize",
+    };
+    let mut text = format!(
+        "{} {verb}, {} unchanged",
+        counted(changed.len(), "guest"),
+        result.guests.len() - changed.len()
+    );
+    if !result.failures.is_empty() {
+        text += &format!(", {} failed", result.failures.len());
+    }
+    text += ".\n";
+    let freed: Mib = changed.iter().map(|guest| guest.freed_mib).sum();
+    if freed > Mib::ZERO {
+        text += &format!("That frees {} of occupied memory.\n", words::gib(freed));
+    }
+    let needs = result.guests.iter().filter_map(|it| it.evidence.as_ref());
+    let idle = needs.filter(|need| has_idle_cores(&need.cpu)).count();
+    if idle > 0 && !args.idle_cores && !args.yes {
+        text += &format!(
+            "Idle cores cost the node nothing; --idle-cores takes them from {}.\n",
+            counted(idle, "guest")
+        );
+    }
+    let waits = |guest: &&&RightsizedGuest| guest.set.changes().any(|(_, it)| it.staged);
+    let waiting = Vec::from_iter(changed.iter().filter(waits).map(|it| it.set.vmid));
+    if args.writes() && !waiting.is_empty() {
+        text += &format!(
+            "A power cycle is due for {}: `qm reboot VMID`; a reboot inside the guest is not enough.\n{CRASH}",
+            ranges(&waiting)
+        );
+    }
+    if !changed.is_empty() && !args.undo {
+        text += match args.yes {
+            true => "The option --undo brings the earlier sizes back.\n",
+            false => "Nothing was changed. Add --yes to set these sizes.\n",
+        };
+    }
+    text
+}
