@@ -85,6 +85,36 @@ fn the_node_has_a_past_its_commands_and_loads_to_turn_up() {
 }
 
 #[test]
+fn two_commands_give_every_guest_its_size_and_the_undo_restores_every_file() {
+    let script = r#"
+        await() { for _ in $(seq 200); do eval "$1" >/dev/null 2>&1 && return; sleep 0.3; done; echo "never: $1"; vm-autoscale report; }
+        files() { for f in $PVE_SIM_ROOT/etc/pve/nodes/pve1/{qemu-server,lxc}/*.conf; do sort $f; done; }
+        cycle() { for f in $(grep -l PENDING $PVE_SIM_ROOT/etc/pve/nodes/pve1/qemu-server/*.conf); do qm reboot $(basename $f .conf) >&2; done; }
+        count() { vm-autoscale report --csv | grep -c -e ,starved, -e ,oversized,; }
+        files >$PVE_SIM_ROOT/before
+        test $(count) -gt 5 || echo "nothing to gain"
+        vm-autoscale rightsize --all >&2 || echo "the preview ends with $?"
+        files | diff $PVE_SIM_ROOT/before -
+        vm-autoscale rightsize --all --yes >&2 || echo "rightsize ends with $?"
+        vm-autoscale manage 117 204 --cpu ..200% --memory ..150% --prepare >&2 || echo "manage ends with $?"
+        cycle
+        await 'test $(count) = 0'
+        qm config 118 | grep ^memory
+        qm config 117 | grep -e ^cores -e ^vcpus
+        tr , '\n' <$PVE_SIM_ROOT/var/lib/pve-sim/truth.json | grep 'oom_kills":[1-9]'
+        grep 'by hand' $PVE_SIM_ROOT/var/lib/pve-sim/agent.log
+        vm-autoscale release --all >&2
+        vm-autoscale rightsize --all --undo >&2 || echo "the undo ends with $?"
+        vm-autoscale prepare --all --undo >&2
+        cycle
+        files | diff $PVE_SIM_ROOT/before -
+    "#;
+    let (text, printed) = play(&[], script);
+    let expected = "the preview ends with 3\nmemory: 3072\ncores: 8\nvcpus: 4\n";
+    assert_eq!(text, expected, "{printed}");
+}
+
+#[test]
 fn in_a_cluster_a_node_fails_and_its_vms_start_on_the_others() {
     let script = r#"
         await() { for _ in $(seq 400); do eval "$1" >/dev/null 2>&1 && return; sleep 0.3; done; echo "never: $1"; power; exit; }

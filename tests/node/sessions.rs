@@ -34,7 +34,7 @@ billing: {enabled: true}
 const DAY: &str = "# step_s=3600 max_cores=4 max_memory_mib=4096\ntime_s,cpu_cores,memory_mib\n0,1,900\n3600,3,2000\n7200,1,900\n";
 
 /// In the order of a session. Commands that change something come last.
-const COMMANDS: [&str; 31] = [
+const COMMANDS: [&str; 32] = [
     "report",
     "report 101",
     "status",
@@ -57,6 +57,7 @@ const COMMANDS: [&str; 31] = [
     "apply",
     "apply 103",
     "prepare 102",
+    "rightsize --all",
     "manage 102",
     "hint 101 --cpu 2",
     "limits 101",

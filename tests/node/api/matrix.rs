@@ -42,6 +42,7 @@ fn valid_body(method: &str, path: &str) -> &'static str {
         ("PUT", "config") | ("POST", "check") => r#"{"text": ""}"#,
         ("POST", "releases") => r#"{"vmid": 101}"#,
         ("POST", "hints") => r#"{"cpu": 2, "for": 60}"#,
+        ("POST", "rightsize") => r#"{"cpu": 2}"#,
         ("PUT", "limits") => r#"{"cpu": {"max": 2}}"#,
         ("POST", "alertmanager") => {
             r#"{"alerts": [{"status": "firing", "fingerprint": "a", "labels": {"vmid": "102"},

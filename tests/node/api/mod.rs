@@ -20,6 +20,7 @@ mod orders;
 mod reads;
 mod records;
 mod releases;
+mod rightsize;
 mod tags;
 mod tenants;
 
