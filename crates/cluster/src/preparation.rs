@@ -53,7 +53,7 @@ struct Record {
     /// The last value of each option that `rightsize`, an undo or a repair has written to the configuration file.
     #[serde(default)]
     written: BTreeMap<String, Written>,
-    /// The last `rightsize` of each resource that is not undone. `None` if the guest never had one.
+    /// The last `rightsize` of each resource, or its undo. `None` if the guest never had one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     resized: Option<BTreeMap<Resource, resize::Step>>,
     /// The record that applies once the owner has these values. It stays here if `rightsize` was interrupted.
@@ -240,6 +240,7 @@ impl OwnedConfig {
                 ..*planned
             };
         }
+        self.follow_rollback(&mut record);
         let is_same = Identity::new(&record.uuid, &record.uid).can_be(self.config.identity());
         Ok(Record {
             uuid: self.config.uuid.clone(),

@@ -75,7 +75,7 @@ struct Layers {
     plain: Values,
 }
 
-/// One change by `rightsize`.
+/// One change by `rightsize` or its undo.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Step {
     at: Moment,
@@ -83,6 +83,8 @@ pub(super) struct Step {
     to: Amount,
     before: Layers,
     after: Layers,
+    /// Whether this is the undo of a change. It only serves [`OwnedConfig::follow_rollback`].
+    is_undo: bool,
 }
 
 /// What `rightsize` has changed in the guest `vm` of `node`, and its undo would take back. This waits for no missing file.
@@ -95,7 +97,8 @@ pub fn rightsized(
     vm: VmId,
 ) -> Result<Option<Rightsized>, Denied> {
     let stored = Record::read(files, vm)?;
-    if stored.planned.is_none() && stored.resized.is_none_or(|steps| steps.is_empty()) {
+    let has_step = |resource| stored.step(resource).is_some();
+    if stored.planned.is_none() && !Resource::ALL.into_iter().any(has_step) {
         return Ok(None);
     }
     let text = read_config_text(files, node, vm)?;
@@ -119,7 +122,32 @@ pub fn rightsized(
     Ok(Some(Rightsized { at, cpu, memory }))
 }
 
+impl Record {
+    /// The last change of `resource`, unless it is undone.
+    fn step(&self, resource: Resource) -> Option<&Step> {
+        let step = self.resized.as_ref()?.get(&resource)?;
+        (!step.is_undo).then_some(step)
+    }
+}
+
 impl OwnedConfig {
+    /// Makes `record` describe the preparation at the size that the guest has. A rollback, or a revert of pending values,
+    /// can have brought back the values from the other side of a change.
+    pub(super) fn follow_rollback(&self, record: &mut Record) {
+        for (resource, step) in record.resized.clone().unwrap_or_default() {
+            let actual = self.layers(record, resource).actual;
+            let mut sides = [step.before, step.after].into_iter();
+            if let Some(side) = sides.find(|it| it.actual == actual && it.plain != actual) {
+                for (name, option) in &mut record.options {
+                    if let Some(plain) = side.plain.get(name) {
+                        option.before.clone_from(plain);
+                    }
+                }
+                self.update_sizes(record, &side, resource);
+            }
+        }
+    }
+
     /// The owner's size of `resource` in the running guest, and at its next start.
     pub fn sizes(&self, resource: Resource) -> [Option<Amount>; 2] {
         let next = self.layers(&Record::default(), resource).actual;
@@ -161,7 +189,7 @@ impl OwnedConfig {
 
     /// The last change of `resource`, unless somebody has set another size since.
     fn last_step<'r>(&self, record: &'r Record, resource: Resource) -> Option<&'r Step> {
-        let step = record.resized.as_ref()?.get(&resource)?;
+        let step = record.step(resource)?;
         let now = self.layers(record, resource);
         // A later `prepare` can add to the balloon what its ceiling costs the guest.
         (now.plain == step.after.plain || self.size(&now.actual, resource) == Some(step.to))
@@ -252,7 +280,7 @@ impl OwnedConfig {
             }
             (Resize::Undo(_), Some(step)) => self.before(step, &now, limits),
             (Resize::Undo(_), None) => {
-                let step = prepared.resized.as_ref().and_then(|all| all.get(&resource));
+                let step = prepared.step(resource);
                 return match step.filter(|step| Some(step.from) != from) {
                     Some(step) => Err(format!(
                         "its size was changed after rightsize; before, it was {}",
@@ -279,21 +307,27 @@ impl OwnedConfig {
 
         let mut record = stored;
         record.planned = None;
-        self.update_preparation(&mut record, prepared, &new, resource);
+        self.update_preparation(&mut record, prepared, &new);
+        if !prepared.options.is_empty() {
+            record.is_undone = false;
+            self.update_sizes(&mut record, &new, resource);
+        }
         // A size that the guest has never had is none to come back to.
         let unused = last.filter(|_| self.is_staged(prepared, resource));
+        let is_undo = matches!(order, Resize::Undo(_)) || unused.is_some_and(|it| it.from == to);
+        let unused = unused.filter(|_| !is_undo);
         let step = Step {
             at: clock::now(),
             from: unused.map_or(from, |step| step.from),
             to,
             before: unused.map_or_else(|| now.clone(), |step| self.before(step, &now, limits)),
             after: new.clone(),
+            is_undo,
         };
-        let steps = record.resized.get_or_insert_default();
-        match order {
-            Resize::To(_) if step.from != to => steps.insert(resource, step),
-            _ => steps.remove(&resource),
-        };
+        record
+            .resized
+            .get_or_insert_default()
+            .insert(resource, step);
         Ok(Some(self.plan_for((from, to), new.actual, record)))
     }
 
@@ -317,13 +351,7 @@ impl OwnedConfig {
     }
 
     /// Makes `record` describe a preparation of the guest with the `new` values, if it is `prepared`.
-    fn update_preparation(
-        &self,
-        record: &mut Record,
-        prepared: &Record,
-        new: &Layers,
-        resource: Resource,
-    ) {
+    fn update_preparation(&self, record: &mut Record, prepared: &Record, new: &Layers) {
         for ((name, actual), plain) in new.actual.iter().zip(new.plain.values()) {
             if actual != plain || self.has_staged(prepared, name) {
                 let option = record.options.entry(name.clone()).or_default();
@@ -335,10 +363,9 @@ impl OwnedConfig {
                 option.staged.remove(value);
             }
         }
-        if prepared.options.is_empty() {
-            return;
-        }
-        record.is_undone = false;
+    }
+
+    fn update_sizes(&self, record: &mut Record, new: &Layers, resource: Resource) {
         if let Some((base, ceiling)) = &mut record.sizes {
             let plain = Sizes::of(&self.with_values(&new.plain).owner_settings());
             let actual = self.with_values(&new.actual);

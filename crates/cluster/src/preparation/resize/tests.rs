@@ -410,6 +410,29 @@ fn a_size_that_somebody_else_has_set_stays() {
 }
 
 #[test]
+fn after_a_rollback_the_undo_of_prepare_keeps_the_size_of_the_snapshot() {
+    use Event::{PowerCycle, Prepare, Rightsize, UndoPrepare, UndoRightsize};
+    let prepared = [Prepare, PowerCycle];
+    let resized = [Prepare, PowerCycle, Rightsize(SMALLER), PowerCycle];
+    for (start, event, memory) in [
+        (&prepared[..], Rightsize(SMALLER), 4096),
+        (&resized, UndoRightsize, 2048),
+    ] {
+        let files = Files::after(PLAIN, start);
+        let snapshot = files.guest().text;
+        files.apply(event);
+        files
+            .replace(&config_path(&node(), vm()), &snapshot)
+            .unwrap();
+        assert_eq!(files.rightsized(), None);
+        let findings = files.guest().next_start(&files, false).unwrap();
+        assert_eq!(findings.sentences(vm()), [""; 0]);
+        files.apply(UndoPrepare);
+        assert_eq!(files.owners().memory, Mib(memory));
+    }
+}
+
+#[test]
 fn the_undo_brings_back_the_last_size_that_the_guest_had() {
     use Event::{PowerCycle, Rightsize, UndoRightsize};
     let memory = |events: &[Event]| Files::after(PLAIN, events).owners().memory;
