@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Draws docs/images/status.svg and top.svg: screens as a terminal of 80 columns shows them, on the simulated node. Run
-# after a screen has changed; takes eleven minutes. Needs Debian's tmux and python3-rich.
+# Draws docs/images/failover.svg, status.svg and top.svg: screens as a terminal of 80 columns shows them, on simulated
+# nodes. Run after a screen has changed; takes twelve minutes. Needs Debian's tmux and python3-rich.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -29,6 +29,11 @@ console.save_svg(f"docs/images/{name}.svg", title=title)
   # No font from the network: the reader has one.
   sed -i '/@font-face {/,/}/d' "docs/images/$1.svg"
 }
+
+terminal demo 60 "target/debug/pve-sim demo"
+until tmux -L screens capture-pane -p -t demo | grep -q '^All .* VMs run'; do sleep 1; done
+tmux -L screens capture-pane -p -e -t demo | sed '/All .* VMs run/q' | shot failover "pve-sim demo"
+tmux -L screens send-keys -t demo C-c
 
 terminal play 24 "target/debug/pve-sim play"
 until tmux -L screens capture-pane -p -t play | grep -q root@pve1; do sleep 1; done

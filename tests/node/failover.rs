@@ -129,3 +129,50 @@ fn an_online_node_that_reports_nothing_is_no_room() {
     eventually("the VM has all vCPUs", || node.vm(101).vcpus_online == 8);
     assert!(daemon.stop().success());
 }
+
+#[test]
+fn a_node_that_cannot_be_lost_shows_in_the_report_and_the_metrics_and_is_one_warning() {
+    let three_nodes = |scenario: &mut Scenario| {
+        beside_a_smaller_one(15 * 1024)(scenario);
+        (scenario.others).insert("pve3".to_owned(), smaller(true, 15 * 1024));
+    };
+    let node = Node::shaped(three_nodes, [Vm::new(101).cores(8).without("tags")]);
+    busy_pair(&node);
+    let daemon = node.daemon();
+    let warning =
+        "the cluster cannot lose pve1. For the HA guests of pve1: too few CPUs for a guest";
+    daemon.says(warning);
+
+    let report = node.agent(["report", "--cluster"]).stdout;
+    for line in [
+        "pve1  no              no          too few CPUs for guest 101\n",
+        "pve2  none            yes\n",
+        "No more guest of ",
+        "Not checked: storage",
+    ] {
+        assert!(report.contains(line), "{line}: {report}");
+    }
+    let metric = |answer: &str| {
+        format!(
+            r#"vm_autoscale_failover_answer{{lost_node="pve1",guests="ha",answer="{answer}"}} 1"#
+        )
+    };
+    let metrics = || node.agent(["metrics"]).stdout;
+    assert!(metrics().contains(&metric("no")), "{}", metrics());
+
+    node.write(
+        "etc/pve/nodes/pve1/qemu-server/101.conf",
+        "cores: 2\nmemory: 4096\n",
+    );
+    daemon.says("the cluster can lose a node again");
+    assert!(metrics().contains(&metric("yes")), "{}", metrics());
+    let events = node.agent(["history", "--output-format", "json"]).json();
+    let is_warning =
+        |it: &&serde_json::Value| it["event"] == "degraded" && it["what"] == "failover";
+    assert_eq!(
+        events.as_array().unwrap().iter().filter(is_warning).count(),
+        1,
+        "{events}"
+    );
+    assert!(daemon.stop().success());
+}
