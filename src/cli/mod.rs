@@ -29,6 +29,7 @@ mod prospect;
 mod release;
 mod report;
 mod rights;
+mod rightsize;
 mod run;
 mod samples;
 pub mod schema;
@@ -195,6 +196,7 @@ enum Command {
     /// Opt guests in: add the tag, and leave their other tags alone
     Manage(manage::Args),
     Prepare(prepare::Args),
+    Rightsize(rightsize::Args),
     /// Restore the guests' own settings, and stop managing them
     Release(release::Args),
     /// Have VMs give way before a guest starts, and hold the memory for five minutes
@@ -235,6 +237,7 @@ impl Command {
             Self::Resume(args) => args.offline,
             Self::Ledger(_)
             | Self::Report(_)
+            | Self::Rightsize(_)
             | Self::Doctor(_)
             | Self::Backtest(_)
             | Self::NotifyTest(_)
@@ -264,6 +267,7 @@ impl Command {
             Self::Pause(args) => Some(&mut args.offline),
             Self::Resume(args) => Some(&mut args.offline),
             Self::Prepare(args) if args.writes() => Some(&mut args.offline),
+            Self::Rightsize(args) if args.writes() => Some(&mut args.offline),
             Self::Release(args) if !args.selection.all && !args.cancel => Some(&mut args.offline),
             _ => None,
         }
@@ -275,6 +279,7 @@ impl Command {
             Self::Explain(args) => Some(args.vm),
             Self::Manage(args) => args.selection.single(),
             Self::Prepare(args) => args.selection.single(),
+            Self::Rightsize(args) => args.selection.single(),
             Self::Hint(args) => Some(args.vm),
             Self::Limits(args) => Some(args.vm),
             Self::Apply(args) => args.vm,
@@ -341,6 +346,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Command::Doctor(args) => doctor::run(&args, &layout, cli.output_format).into(),
         Command::Manage(args) => manage::run(&args, &layout, cli.output_format).into(),
         Command::Prepare(args) => prepare::run(&args, &layout, cli.output_format).into(),
+        Command::Rightsize(args) => rightsize::run(&args, &layout, cli.output_format).into(),
         Command::Release(args) => release::run(&args, &layout, cli.output_format).into(),
         Command::MakeRoom(args) => make_room::run(&args, &layout, cli.output_format).into(),
         Command::Hint(args) => hint::run(&args, &layout, cli.output_format).into(),
