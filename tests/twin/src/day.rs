@@ -142,6 +142,8 @@ pub enum Edit {
     /// A playbook sets `cores` to the number in its inventory.
     PutCoresBack,
     Memory(i64),
+    /// `vm-autoscale rightsize` sets this memory.
+    Rightsize(i64),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -181,7 +183,7 @@ impl Edit {
         match self {
             Self::DeleteShares => ("shares", None),
             Self::PutCoresBack => ("cores", Some(guest.cores.to_string())),
-            Self::Memory(mib) => ("memory", Some(mib.to_string())),
+            Self::Memory(mib) | Self::Rightsize(mib) => ("memory", Some(mib.to_string())),
         }
     }
 }

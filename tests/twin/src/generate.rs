@@ -257,7 +257,10 @@ impl Draw {
             Edit::Memory(guest.memory * 3 / 4),
             Edit::Memory(guest.memory),
         );
-        let edit = self.pick(&[Edit::DeleteShares, Edit::PutCoresBack, smaller, same]);
+        let edit = match self.pick(&[Edit::DeleteShares, Edit::PutCoresBack, smaller, same]) {
+            Edit::Memory(mib) if at.is_multiple_of(2) => Edit::Rightsize(mib),
+            edit => edit,
+        };
         self.add(at, What::Edit { vm: guest.id, edit });
     }
 

@@ -345,7 +345,9 @@ fn guest_kill(world: &World<'_>, vm: &Vm<'_>) -> Kind {
     let was = |is_it: &dyn Fn(What) -> bool| world.past().any(|event| is_it(event.what));
     let was_prepared =
         was(&|it| matches!(it, What::Command { vm, command: Command::Prepare { .. } } if vm == id));
-    let was_resized = was(&|it| matches!(it, What::Edit { vm, edit: Edit::Memory(_) } if vm == id));
+    let was_resized = was(
+        &|it| matches!(it, What::Edit { vm, edit: Edit::Memory(_) | Edit::Rightsize(_) } if vm == id),
+    );
     let has_modules = vm.config.hotplug.contains(&Hotplug::Memory);
     let is_above_size = |other: &Vm<'_>| {
         other.guest.id != id

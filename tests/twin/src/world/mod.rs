@@ -3,6 +3,7 @@
 mod files;
 mod qemu;
 mod qm;
+mod rightsize;
 
 use vm_autoscale_cluster::{authorize, config_path, record_intent};
 use vm_autoscale_model::{Moment, NodeName, VmId};
@@ -289,6 +290,12 @@ impl<'a> World<'a> {
                 };
             }
             What::Trouble { trouble, .. } => self.troubles.push((trouble, event.end())),
+            What::Edit {
+                vm,
+                edit: Edit::Rightsize(mib),
+            } => {
+                self.rightsize(vm, mib);
+            }
             What::Edit { vm, edit } => {
                 let (option, value) = edit.option(self.vm(vm).guest);
                 if self.qm_set(vm, &[(option, value.clone())]).is_ok() {
