@@ -18,6 +18,8 @@ use vm_autoscale_record::ProblemTracker;
 /// The time between two readings of the cluster, as a multiple of the duration of the last one, and its range.
 const REST: u32 = 200;
 const REST_RANGE: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));
+/// The time until the next reading after a first "no". The restart of another agent must not outlast the delay of the warning.
+const CONFIRMED_WITHIN: Duration = Duration::from_secs(30);
 /// The time between two readings of a guest's peak. Each reads a month of samples.
 const PEAK_EVERY: Duration = Duration::from_secs(3600);
 /// The time between two offers. After an opt-in or a release, each tick makes one for as long.
@@ -160,7 +162,11 @@ impl FailoverWatch {
         if snapshot.cluster.quorate.get() == Some(true) {
             let warning = findings.answer.warning();
             let warns = self.has_warned || findings.is_first;
-            problems.set_problem(Problem::Failover, warning.filter(|_| warns));
+            let warning = warning.filter(|_| warns);
+            if warning.is_some() && !self.has_warned {
+                self.next_reading = self.next_reading.min(Some(now + CONFIRMED_WITHIN));
+            }
+            problems.set_problem(Problem::Failover, warning);
         }
         self.answer = Some(Arc::new(findings.answer));
         self.peaks_elsewhere.retain(|_, (_, at)| now - *at < WEEK);
