@@ -72,7 +72,8 @@ notify:
       tls: starttls
       # smtp: the port. The default depends on tls: none 25, starttls 587, implicit 465.
       port: 587
-      # smtp: the user name, if the server requires a login.
+      # smtp: the user name, if the server requires a login. PLAIN and LOGIN work; a server that requires OAuth, as
+      # Microsoft 365 does by default, needs a relay.
       username: pve1@example.com
       # smtp: the password for the user name.
       password: {credential: mail-password}
@@ -96,7 +97,7 @@ notify:
     push:
       type: webhook
       # webhook: sets the body for this service. slack, discord and teams need the url that the service shows; ntfy,
-      # telegram and pushover need a url only for a server of your own.
+      # telegram and pushover need a url only for a server of your own. That of telegram ends in /bot{{ fields.token }}/sendMessage.
       preset: ntfy
       url: https://ntfy.example.com/
       # webhook: values for the template, and for {{ fields.NAME }} in the url. Required fields: topic for ntfy, token

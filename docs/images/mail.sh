@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Draws docs/images/mail.webp: the HTML mail of the snapshot test, in Debian's chromium. Needs Debian's webp. Run after the
+# Draws docs/images/mail.webp: the weekly summary of the snapshot test, in Debian's chromium. Needs Debian's webp. Run after the
 # mail has changed.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -8,10 +8,8 @@ page=$(mktemp --suffix=.html)
 picture=$(mktemp --suffix=.png)
 trap 'rm -f "$page" "$picture"' EXIT
 # A snapshot is the text behind the second line of dashes.
-snapshots=crates/notify/src/message/snapshots/vm_autoscale_notify__message__tests
-for name in event digest; do
-  awk 'dashes == 2 { print } /^---$/ && dashes < 2 { dashes++ }' "${snapshots}__$name.html.snap"
-done > "$page"
+snapshot=crates/notify/src/message/weekly/snapshots/vm_autoscale_notify__message__weekly__tests__cluster.html.snap
+awk 'dashes == 2 { print } /^---$/ && dashes < 2 { dashes++ }' "$snapshot" > "$page"
 chromium --headless --no-sandbox --disable-gpu --hide-scrollbars --window-size=760,990 \
   --screenshot="$picture" "file://$page" 2>/dev/null
 cwebp -quiet -q 75 "$picture" -o docs/images/mail.webp

@@ -38,6 +38,7 @@ pub(crate) const TOKEN: &str = "Bearer s3cret-of-the-hook";
 pub(crate) fn hook(url: &str) -> Webhook {
     Webhook {
         url: SecretSource::Inline(Secret::new(url)),
+        parameter: None,
         method: Method::Post,
         headers: BTreeMap::from([(
             "Authorization".to_owned(),

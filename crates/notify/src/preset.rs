@@ -14,6 +14,7 @@ pub struct Preset {
     pub fields: &'static [&'static str],
     /// The default of `url`; `None` if the service gives each user an address.
     pub url: Option<&'static str>,
+    parameter: Option<(&'static str, &'static str)>,
     body: &'static str,
     max_text: Option<usize>,
 }
@@ -27,6 +28,7 @@ const NTFY: Preset = Preset {
     name: "ntfy",
     fields: &["topic"],
     url: Some("https://ntfy.sh/"),
+    parameter: None,
     body: r#"{"topic": {{ fields.topic }}, "title": {{ subject }}, "message": {{ text }},
  "priority": {{ {"info": 2, "notice": 3, "warning": 4, "error": 5}[severity] }}, "tags": ["vm-autoscale", {{ severity }}]}"#,
     max_text: Some(1_300),
@@ -39,16 +41,19 @@ const SLACK: Preset = Preset {
     name: "slack",
     fields: &[],
     url: None,
+    parameter: None,
     body: r#"{"text": {{ (subject ~ "\n\n" ~ text)|replace("&", "&amp;")|replace("<", "&lt;")|replace(">", "&gt;") }}}"#,
     max_text: Some(4_000),
 };
 
 /// Discord, "execute webhook" (<https://docs.discord.com/developers/resources/webhook#execute-webhook>): at most 2,000
-/// characters with the subject. Names of VMs can neither mention people nor become links.
+/// characters with the subject. Names of VMs can neither mention people nor become links. Without `wait`, Discord reports
+/// no error for a message that it does not save.
 const DISCORD: Preset = Preset {
     name: "discord",
     fields: &[],
     url: None,
+    parameter: Some(("wait", "true")),
     body: r#"{"content": {{ (subject ~ "\n\n" ~ text)|replace("](", "] (") }}, "allowed_mentions": {"parse": []}}"#,
     max_text: Some(1_800),
 };
@@ -59,6 +64,7 @@ const TEAMS: Preset = Preset {
     name: "teams",
     fields: &[],
     url: None,
+    parameter: None,
     body: r#"{"type": "message", "attachments": [{"contentType": "application/vnd.microsoft.card.adaptive",
  "content": {"$schema": "http://adaptivecards.io/schemas/adaptive-card.json", "type": "AdaptiveCard", "version": "1.4",
  "body": [{"type": "RichTextBlock", "inlines": [{"type": "TextRun", "weight": "bolder", "text": {{ subject }}}]},
@@ -72,6 +78,7 @@ const TELEGRAM: Preset = Preset {
     name: "telegram",
     fields: &["chat_id"],
     url: Some("https://api.telegram.org/bot{{ fields.token }}/sendMessage"),
+    parameter: None,
     body: r#"{"chat_id": {{ fields.chat_id }}, "text": {{ subject ~ "\n\n" ~ text }}{% if fields.message_thread_id is defined %}, "message_thread_id": {{ fields.message_thread_id|int }}{% endif %}, "link_preview_options": {"is_disabled": true}}"#,
     max_text: Some(3_900),
 };
@@ -82,6 +89,7 @@ const PUSHOVER: Preset = Preset {
     name: "pushover",
     fields: &["token", "user"],
     url: Some("https://api.pushover.net/1/messages.json"),
+    parameter: None,
     body: r#"{"token": {{ fields.token }}, "user": {{ fields.user }}, "title": {{ subject }}, "message": {{ text }},
  "priority": {{ {"info": -1, "notice": 0, "warning": 0, "error": 1}[severity] }}}"#,
     max_text: Some(1_024),
@@ -96,6 +104,7 @@ impl Preset {
     /// Sets the keys that `webhook` does not have.
     pub fn fill(&self, webhook: &mut Webhook) {
         webhook.body.get_or_insert_with(|| self.body.to_owned());
+        webhook.parameter = self.parameter;
         webhook.max_text = webhook.max_text.or(self.max_text);
     }
 }

@@ -42,6 +42,8 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
 pub struct Webhook {
     /// The address, which contains a secret for many services. `{{ fields.NAME }}` in it stands for that field.
     pub url: SecretSource,
+    /// A parameter that the service needs. It is added to the address, unless that has it.
+    pub parameter: Option<(&'static str, &'static str)>,
     /// The method of the request.
     pub method: Method,
     /// Headers.
@@ -106,6 +108,7 @@ impl Webhook {
         // A missing `url` returns only here, so that the faults of the other keys are reported too.
         let mut hook = Self {
             url: url?,
+            parameter: None,
             method,
             headers,
             content_type: content_type.unwrap_or_else(|| "application/json".to_owned()),
@@ -163,6 +166,15 @@ impl Webhook {
         }
     }
 
+    pub(super) fn with_parameter(&self, mut url: Url) -> Url {
+        if let Some((name, value)) = self.parameter
+            && url.query_pairs().all(|(given, _)| given != name)
+        {
+            url.query_pairs_mut().append_pair(name, value);
+        }
+        url
+    }
+
     /// Makes one attempt.
     pub(super) async fn send(&self, message: &Message, node: &NodeContext) -> Result<(), Answer> {
         let mut secrets = Secrets::new(node);
@@ -174,7 +186,7 @@ impl Webhook {
             }
         }
         let invalid = |why| Answer::refused(format!("the url is not a valid address: {why}"));
-        let url = address(&url, &fields).map_err(invalid)?;
+        let url = self.with_parameter(address(&url, &fields).map_err(invalid)?);
         let mut headers = http::headers(&self.headers, &mut secrets).await?;
 
         // A GET request has no body, and therefore no signature.

@@ -28,6 +28,10 @@ impl clap::Args for Guests {
         let guests = Arg::new(ID)
             .value_name("GUEST")
             .help("VMIDs, ranges such as 101-199, or names; * in a name matches any characters")
+            .long_help(
+                "VMIDs, ranges such as 101-199, or names; * in a name matches any characters. \
+                 Write a name of digits as name:2024.",
+            )
             .num_args(1..)
             .action(ArgAction::Append)
             // The end of `101 -105` is no option.

@@ -16,6 +16,7 @@ use crate::webhook::{self, Method};
 fn filled(preset: &Preset) -> Webhook {
     let mut hook = Webhook {
         url: SecretSource::Inline(Secret::new("https://example.com/hook")),
+        parameter: None,
         method: Method::Post,
         headers: BTreeMap::new(),
         content_type: "application/json".to_owned(),
@@ -77,6 +78,18 @@ fn no_name_of_a_vm_calls_a_whole_channel() {
         discord["allowed_mentions"],
         serde_json::json!({"parse": []})
     );
+}
+
+#[test]
+fn discord_is_asked_to_confirm_the_message_unless_the_address_says_otherwise() {
+    let discord = filled(Preset::named("discord").unwrap());
+    let query = |given: &str| {
+        let url = format!("https://example.com/hook{given}").parse().unwrap();
+        discord.with_parameter(url).query().unwrap().to_owned()
+    };
+    assert_eq!(query(""), "wait=true");
+    assert_eq!(query("?thread_id=7"), "thread_id=7&wait=true");
+    assert_eq!(query("?wait=false"), "wait=false");
 }
 
 #[test]
