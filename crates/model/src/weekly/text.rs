@@ -127,7 +127,10 @@ impl Week {
             lines.push(format!("No figures of {}.", nodes.join(", ")));
         }
         let named = self.newly_starved.iter().take(MOST_ON_A_PHONE);
-        lines.extend(named.map(|it| format!("{} {}: {}", it.guest, it.state(), it.next)));
+        lines.extend(named.map(|it| {
+            let is = it.until.map_or("is", |_| "was");
+            format!("{} {is} {}: {}", it.guest, it.lack(), it.next)
+        }));
         let named = self.newly_starved.len().min(MOST_ON_A_PHONE);
         let others = self.new_count() - named + self.still_starved.len();
         if others > 0 {
@@ -151,7 +154,7 @@ impl Week {
         }
         if let Some(failover) = &self.failover {
             lines.push(match worst(failover) {
-                FailoverAnswer::No => format!("{} {}", failover.summary, self.command("report")),
+                FailoverAnswer::No => format!("{} See {}", failover.summary, self.command("report")),
                 _ => failover.summary.clone(),
             });
         }
@@ -202,10 +205,10 @@ impl Week {
         let row = |starved: &StarvedGuest| {
             let day = starved.until.and_then(|until| zone.date(until));
             let day = day.map_or(String::new(), |day| format!(" on {}", day.strftime("%A")));
-            let sign = starved.sign.map(|sign| format!(": {}", sign_words(sign)));
+            let sign = starved.sign.map(|sign| format!(" ({})", sign_words(sign)));
             WeekRow {
                 name: self.name(&starved.guest),
-                text: format!("{}{day}{}", starved.state(), sign.unwrap_or_default()),
+                text: format!("{}{day}{}", starved.lack(), sign.unwrap_or_default()),
                 command: Some(starved.next.clone()),
             }
         };
@@ -252,7 +255,7 @@ impl Week {
         };
         let provisional = (memory.provisional_mib > Mib::ZERO).then(|| {
             format!(
-                "Provisional, until their guests have a week of samples: {} to free.",
+                "Guests with less than a week of samples could free {}; that is provisional.",
                 rounded(memory.provisional_mib)
             )
         });
@@ -311,13 +314,10 @@ impl Week {
             return unknown;
         };
         let row = |loss: &NodeLoss| WeekRow {
-            name: loss.node.to_string(),
-            text: match failover.ha_guests {
-                0 => loss.all.text.clone(),
-                _ => format!(
-                    "HA guests: {}. All guests: {}.",
-                    loss.ha.text, loss.all.text
-                ),
+            name: format!("Loss of {}", loss.node),
+            text: match (&loss.ha.text, &loss.all.text) {
+                (ha, all) if failover.ha_guests == 0 || ha == all => all.clone(),
+                (ha, all) => format!("for its HA guests {ha}; for all its guests {all}"),
             },
             command: None,
         };
@@ -339,11 +339,10 @@ impl Week {
 }
 
 impl StarvedGuest {
-    /// `is starved of CPU and memory`
-    fn state(&self) -> String {
+    /// `starved of CPU and memory`
+    fn lack(&self) -> String {
         let resources = Vec::from_iter(self.resources.iter().map(ToString::to_string));
-        let is = self.until.map_or("is", |_| "was");
-        format!("{is} starved of {}", resources.join(" and "))
+        format!("starved of {}", resources.join(" and "))
     }
 }
 
