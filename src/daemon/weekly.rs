@@ -53,10 +53,7 @@ pub(crate) fn draft(layout: &Layout, own: NodeWeek) -> Result<Draft, FilesError>
     let now = own.at;
     let mut draft = Draft::gather(&Mounted::new(layout.clone()), own)?;
     // The summary says so if the answer is unknown.
-    draft.week.failover = {
-        let _ = now;
-        None
-    };
+    draft.week.failover = crate::failover::answer(layout, now).ok().flatten();
     Ok(draft)
 }
 

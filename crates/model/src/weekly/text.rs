@@ -154,7 +154,9 @@ impl Week {
         }
         if let Some(failover) = &self.failover {
             lines.push(match worst(failover) {
-                FailoverAnswer::No => format!("{} See {}", failover.summary, self.command("report")),
+                FailoverAnswer::No => {
+                    format!("{} See {}", failover.summary, self.command("report"))
+                }
                 _ => failover.summary.clone(),
             });
         }
