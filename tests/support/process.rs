@@ -160,10 +160,11 @@ impl Daemon {
 
     /// The state as `status` gets it: from the socket, or else from the file. `None` before the first decision.
     pub fn state(&self) -> Option<serde_json::Value> {
-        self.state_from_socket().or_else(|| self.state_file())
+        self.get("node").or_else(|| self.state_file())
     }
 
-    fn state_from_socket(&self) -> Option<serde_json::Value> {
+    /// The data that the API answers for `route`; `None` if the request fails.
+    pub fn get(&self, route: &str) -> Option<serde_json::Value> {
         // Tests ask in loops, and each answer costs the agent CPU time.
         pause(Duration::from_millis(60));
         let mut stream = UnixStream::connect(self.root.join("run/vm-autoscale/api.sock")).ok()?;
@@ -172,14 +173,14 @@ impl Daemon {
             .set_read_timeout(Some(Duration::from_secs(5)))
             .unwrap();
         stream
-            .write_all(b"GET /api/v1/node HTTP/1.1\r\nHost: h\r\n\r\n")
+            .write_all(format!("GET /api/v1/{route} HTTP/1.1\r\nHost: h\r\n\r\n").as_bytes())
             .ok()?;
         let answer = std::io::read_to_string(stream).ok()?;
         let (_, body) = answer
             .strip_prefix("HTTP/1.1 200")?
             .split_once("\r\n\r\n")?;
         let mut body: serde_json::Value = serde_json::from_str(body).ok()?;
-        Some(body.get_mut("data").expect("the state").take())
+        Some(body.get_mut("data").expect("the data").take())
     }
 
     /// The state file, which the agent writes every five seconds; `None` before the first one.

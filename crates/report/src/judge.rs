@@ -249,9 +249,13 @@ impl Observed {
         let is_full = |need, size: f64| is_full(self.resource, need, size.max(usable));
         let last = self.past.spans.iter().rev();
         let last = last.take_while(|span| is_full(span.mean, span.has));
+        // Without a past, the present reading decides. The agent knows better whether a managed guest can grow.
+        let least = match self.managed {
+            true => STARVED_LATELY,
+            false => STARVED_LATELY.min(self.past.length()),
+        };
         self.now.is_some_and(|now| is_full(now, usable))
-            && last.map(|span| span.length).sum::<Duration>()
-                >= STARVED_LATELY.min(self.past.length())
+            && last.map(|span| span.length).sum::<Duration>() >= least
     }
 
     fn runs_out_of_memory_often(&self) -> bool {

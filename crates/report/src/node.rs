@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vm_autoscale_cluster::{HaStatus, Mounted, SharedFiles, VmFacts, facts_path};
+use vm_autoscale_cluster::{HaStatus, Mounted, SharedFiles, VmFacts, facts_path, rightsized};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{CpuTimes, NodeMemory};
 use vm_autoscale_model::report::Rightsized;
@@ -31,8 +31,8 @@ impl NodeFacts {
     /// Blocks.
     pub(crate) fn read(
         layout: &Layout,
-        _node: &NodeName,
-        _guests: &[VmId],
+        node: &NodeName,
+        guests: &[VmId],
         managed: &BTreeSet<VmId>,
     ) -> Self {
         let files = Mounted::new(layout.clone());
@@ -41,6 +41,7 @@ impl NodeFacts {
             files.read(&facts_path(*vm)).ok()??;
             Some((*vm, VmFacts::read(&files, *vm).ok()??.baseline.own))
         };
+        let mark = |vm: &VmId| Some((*vm, rightsized(&files, node, *vm).ok()??));
         let cpus = CpuTimes::read(&layout.proc())
             .ok()
             .map(|times| times.cpus().floor());
@@ -61,7 +62,7 @@ impl NodeFacts {
             ha: HaStatus::read(&files).ok(),
             datacenter: Datacenter::read(layout).unwrap_or_default(),
             baselines: managed.iter().filter_map(baseline).collect(),
-            rightsized: BTreeMap::new(),
+            rightsized: guests.iter().filter_map(mark).collect(),
             destroyed: rrd::destroyed_guests(layout),
         }
     }

@@ -53,7 +53,7 @@ impl Sampler {
         self.verdicts.whole().filter(|_| self.all_guests)
     }
 
-    /// The same, also while it lacks guests: in the first minutes, and if only managed guests are sampled.
+    /// The same, also while it lacks guests: in the first seconds, and if only managed guests are sampled.
     pub fn assessed_so_far(&self) -> Option<Arc<NeedReport>> {
         self.verdicts.so_far()
     }

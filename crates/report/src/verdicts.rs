@@ -54,7 +54,7 @@ pub(crate) struct Verdicts {
     /// The guests that wait for an assessment.
     due: BTreeSet<VmId>,
     is_all_due: bool,
-    /// The time at which all guests are due. The first time follows the second survey, which knows the CPU usage.
+    /// The time at which all guests are due. They are also due after the second survey, which knows the CPU usage.
     next_all: Option<Instant>,
     /// The result tells whether it has all guests.
     assessing: Job<(NeedReport, bool)>,
@@ -79,8 +79,9 @@ impl Verdicts {
     pub(crate) fn follow_survey(&mut self, readings: Vec<GuestReading>, snapshot: &Snapshot) {
         self.readings = readings.into_iter().map(|it| (it.guest.id, it)).collect();
         let now = Instant::now();
-        if *self.next_all.get_or_insert(now) < now {
-            (self.next_all, self.is_all_due) = (Some(now + ALL_EVERY), true);
+        if self.next_all.is_none_or(|next| next < now) {
+            let next = self.next_all.map_or(now, |_| now + ALL_EVERY);
+            (self.next_all, self.is_all_due) = (Some(next), true);
         }
         for guest in self.report.iter().flat_map(|report| &report.guests) {
             let need = match (

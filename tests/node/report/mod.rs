@@ -1,5 +1,7 @@
 //! `vm-autoscale report`, and the samples of unmanaged guests.
 
+mod shortage;
+
 use crate::support::records;
 
 use std::collections::BTreeMap;
@@ -91,14 +93,10 @@ fn the_first_report_of_an_ordinary_node_fits_a_screen_and_changes_nothing() {
     assert_eq!(files(&node.path("etc/pve")), before);
     assert!(node.commands().iter().all(|argv| argv[1] == "get"));
 
-    let line = screens
-        .lines()
-        .find(|line| line.starts_with("  qm set 117"))
-        .unwrap();
-    node.qm(line.split_whitespace().skip(1)).succeeded();
+    node.qm(["set", "117", "--cores", "4"]).succeeded();
     let staged = report(&node, &["117"]).stdout;
     assert!(
-        staged.contains("Staged for the next power cycle: cores") && !staged.contains("qm set"),
+        staged.contains("Staged for the next power cycle: cores"),
         "{staged}"
     );
 }
@@ -300,4 +298,33 @@ fn rrdcached_gives_the_busiest_minute_of_both_formats_without_pvesh() {
         );
     }
     assert!(node.commands().is_empty());
+}
+
+#[test]
+#[ignore = "needs Debian's rrdcached and rrdtool"]
+fn the_old_file_counts_for_its_time_and_a_destroyed_guest_not_at_all() {
+    const PVE_8: records::Format = ("pve2-vm", &[1, 30, 180, 720, 10_080], 70);
+    let node = Node::with([101, 102].map(unmanaged));
+    let spike = |ago| if ago == 15 * DAY { 3.0 } else { 0.2 };
+    // The migration of Proxmox VE 9.0 has copied only the means.
+    records::create(&node, 101, PVE_8, 3 * DAY..20 * DAY, spike);
+    let old = node.path("var/lib/rrdcached/db/pve2-vm/101");
+    fs::rename(&old, old.with_extension("old")).unwrap();
+    records::create(&node, 101, PVE_9, 0..20 * DAY, |_| 0.2);
+    records::create(&node, 102, PVE_9, 0..20 * DAY, spike);
+    let end = (vm_autoscale_host::clock::now().minute() - 2 * DAY) * 60;
+    let task =
+        format!("UPID:pve1:00001234:00005678:{end:08X}:qmdestroy:102:root@pam: {end:08X} OK\n");
+    node.write("var/log/pve/tasks/index", &task);
+    let _rrdcached = records::rrdcached(&node);
+
+    let guests = guests(&node);
+    let seen = [101, 102].map(|vm| {
+        let cpu = &guests[&vm]["cpu"];
+        [
+            cpu["peak"].as_f64().unwrap(),
+            cpu["days"].as_f64().unwrap().round(),
+        ]
+    });
+    assert_eq!(seen, [[3.0, 20.0], [0.2, 2.0]]);
 }

@@ -48,6 +48,7 @@ async fn of_cluster(call: Call, _: NoFields) -> ApiResult {
     for Missing { node, why, .. } in missing {
         report.unanswered.push(UnansweredNode { node, why });
     }
+    super::overview::add_failover(&call, &mut report).await?;
     data(&report)
 }
 

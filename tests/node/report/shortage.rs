@@ -1,0 +1,53 @@
+//! The report, `status`, `doctor` and the API agree about a shortage, while it lasts and when it is over.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::guests;
+use crate::support::{Daemon, Node, QUICK, Vm, eventually_within};
+
+/// Whether the report, `status`, `doctor` and the API's last and new report call VM 101 starved.
+fn starved(node: &Node, daemon: &Daemon) -> [Option<bool>; 5] {
+    let says = |command: &str| Some(node.agent([command]).stdout.contains("starved"));
+    let served =
+        |path: &str| Some(daemon.get(path)?["report"]["guests"][0]["verdict"] == "starved");
+    [
+        Some(guests(node)[&101]["verdict"] == "starved"),
+        says("status"),
+        says("doctor"),
+        served("overview?report=last"),
+        served("overview"),
+    ]
+}
+
+#[test]
+fn a_full_cache_with_steady_reads_starves_on_every_screen_and_then_forbids_a_cut() {
+    let vm = Vm::new(101).memory(8192).cpu(0.2).uses_memory(900.0);
+    let node = Node::with([vm.load(|load| {
+        (load.files_mib, load.reads_mib_per_s) = (20_000.0, 400.0);
+    })]);
+    node.write_config(QUICK);
+    let daemon = node.daemon();
+    let long = Duration::from_secs(180);
+    eventually_within(long, "the agent sees the reads", || {
+        node.agent(["status"]).stdout.contains("starved of memory")
+    });
+    eventually_within(long, "all say starved", || {
+        starved(&node, &daemon) == [Some(true); 5]
+    });
+
+    node.set_load(101, |load| load.reads_mib_per_s = 0.0);
+    eventually_within(long, "none says starved", || {
+        starved(&node, &daemon) == [Some(false); 5]
+    });
+    let memory: &Value = &guests(&node)[&101]["memory"];
+    assert_eq!(
+        [
+            &memory["size"],
+            &memory["no_advice"],
+            &memory["signs"][0]["kind"]
+        ],
+        [&json!(8192.0), &json!("was_short"), &json!("cache_misses")]
+    );
+}
