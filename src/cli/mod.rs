@@ -10,6 +10,7 @@ pub mod completions;
 mod doctor;
 mod etc_pve;
 mod explain;
+mod help;
 mod hint;
 mod history;
 mod import_config;
@@ -136,7 +137,7 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Adjusts CPU and memory of running Proxmox VE VMs and containers to their need.
+/// Gives the VMs and containers of Proxmox VE the CPU and memory that they need, while they run.
 #[derive(Debug, Parser)]
 #[command(
     name = "vm-autoscale",
@@ -174,24 +175,28 @@ enum Command {
     /// Run the agent, which scales the VMs of this node (used by the service)
     Run(run::Args),
     Report(report::Args),
-    /// Show every managed VM: need, allocation, last change, and why
+    /// Show each managed guest: need, size, last change, and why
     Status(status::Args),
-    /// Show every managed VM live on a full screen, with sparklines of the need; without a terminal, print `status`
+    /// Show each managed guest live on a full screen
+    ///
+    /// Sparklines show the need. Without a terminal, the command prints `status`.
     Top,
-    /// Explain the last decision about one VM, with its numbers
+    /// Explain the last decision about one guest, with its numbers
     Explain(explain::Args),
-    /// Make the recommended changes of a VM whose mode is not auto
+    /// Make the recommended changes of a guest whose mode is not auto
     Apply(apply::Args),
     /// Show what happened: changes with their outcomes, problems and recoveries
     History(history::Args),
-    /// Show how the need of a VM grows, when it reaches the maximum, and which fixed size would be enough
+    /// Show how the need of a guest grows, and when it reaches the maximum
     Trends(samples::TrendsArgs),
-    /// Show the core-hours and GiB-hours of each guest in a month, and their cost; for one VMID, day by day
+    /// Show the core-hours and GiB-hours of each guest in a month, and their cost
+    ///
+    /// For one VMID, the command shows each day.
     Ledger(ledger::Args),
     /// Print the metrics for Prometheus
     Metrics,
     Backtest(Box<backtest::Args>),
-    /// Check what works live for each VM, and what one power cycle would add
+    /// Check what works live for each guest, and what one power cycle would add
     Doctor(doctor::Args),
     /// Opt guests in: add the tag, and leave their other tags alone
     Manage(manage::Args),
@@ -201,9 +206,9 @@ enum Command {
     Release(release::Args),
     /// Have VMs give way before a guest starts, and hold the memory for five minutes
     MakeRoom(make_room::Args),
-    /// Give a VM at least a certain size for a time, within its limits
+    /// Give a guest at least a certain size for a time, within its limits
     Hint(hint::Args),
-    /// Set limits for a VM, within the range that its profile allows
+    /// Set a user's limits for a guest, within the range that its profile allows
     Limits(limits::Args),
     /// Pause all changes on this node, or in the whole cluster, until `resume`
     Pause(pause::Args),
@@ -293,7 +298,7 @@ impl Command {
 
 /// The definition of the command line, for the manual page.
 pub fn command() -> clap::Command {
-    other_nodes::with_cluster_options(Cli::command())
+    help::arranged(other_nodes::with_cluster_options(Cli::command()))
 }
 
 /// Runs the command line `args`, whose first element is the name of the program.

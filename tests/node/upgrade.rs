@@ -330,7 +330,13 @@ fn the_commands_options_json_keys_and_configuration_keys_of_each_release_exist()
             let help = node
                 .agent(command.into_iter().chain(["--help"]))
                 .succeeded();
-            let (now, then) = (offers(&help.stdout), offers(&read(&file)));
+            let (mut now, then) = (offers(&help.stdout), offers(&read(&file)));
+            if command.is_none() {
+                // The help leaves out the commands of services.
+                let mut program = vm_autoscale::cli::command();
+                program.build();
+                now.extend(program.get_subcommands().map(|it| it.get_name().to_owned()));
+            }
             assert!(then.contains("--root"), "{}: {then:?}", file.display());
             gone.extend(
                 (&then - &now)

@@ -18,40 +18,40 @@ use vm_autoscale_model::{Cores, Mib, Resource};
 #[command(next_help_heading = "Reading traces")]
 pub(super) struct TraceOptions {
     /// The cores of the guest, if the file does not state them; replaces the ceiling of the file
-    #[arg(long, value_name = "CORES", value_parser = |text: &str| within(text, CORES))]
+    #[arg(long, hide_short_help = true, value_name = "CORES", value_parser = |text: &str| within(text, CORES))]
     max_cores: Option<Cores>,
     /// The memory of the guest, such as 8GiB, if the file does not state it; replaces the ceiling of the file
-    #[arg(long, value_name = "SIZE", value_parser = |text: &str| within(text, MEMORY))]
+    #[arg(long, hide_short_help = true, value_name = "SIZE", value_parser = |text: &str| within(text, MEMORY))]
     max_memory: Option<Mib>,
     /// The column or series of CPU: its name, or a part of it
-    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, hide_short_help = true, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     cpu_column: Option<String>,
     /// The column or series of memory: its name, or a part of it; none leaves memory out
-    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, hide_short_help = true, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     memory_column: Option<String>,
     /// The column of times: its name. In a file without a header, all columns are named by their numbers from 1
-    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, hide_short_help = true, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     time_column: Option<String>,
     /// The unit of CPU. 100 percent and the ratio 1 are the whole guest; 100 core-percent are one core
-    #[arg(long, value_name = "UNIT", ignore_case = true, value_parser = unit_of(Resource::Cpu))]
+    #[arg(long, hide_short_help = true, value_name = "UNIT", ignore_case = true, value_parser = unit_of(Resource::Cpu))]
     cpu_unit: Option<Unit>,
     /// The unit of memory
-    #[arg(long, value_name = "UNIT", ignore_case = true, value_parser = unit_of(Resource::Memory))]
+    #[arg(long, hide_short_help = true, value_name = "UNIT", ignore_case = true, value_parser = unit_of(Resource::Memory))]
     memory_unit: Option<Unit>,
     /// The unit of times that are numbers
-    #[arg(long, value_enum, value_name = "UNIT")]
+    #[arg(long, hide_short_help = true, value_enum, value_name = "UNIT")]
     time_unit: Option<TimeUnit>,
     /// The time between two samples, such as 60s. A longer time without a sample is left out
-    #[arg(long, value_name = "SPAN", value_parser = step)]
+    #[arg(long, hide_short_help = true, value_name = "SPAN", value_parser = step)]
     step: Option<Duration>,
     /// The zone of dates without one, such as UTC or Europe/Berlin, instead of the zone of this machine
-    #[arg(long, value_name = "ZONE", value_parser = TimeZone::get)]
+    #[arg(long, hide_short_help = true, value_name = "ZONE", value_parser = TimeZone::get)]
     time_zone: Option<TimeZone>,
     /// The order of a date such as 01/02/2026, if no other date of the file shows it
-    #[arg(long, value_enum, value_name = "ORDER")]
+    #[arg(long, hide_short_help = true, value_enum, value_name = "ORDER")]
     date_order: Option<DateOrder>,
     /// The decimal mark in a number such as 1,234, if no other number of the file shows it
-    #[arg(long, value_enum, value_name = "MARK")]
+    #[arg(long, hide_short_help = true, value_enum, value_name = "MARK")]
     decimal_mark: Option<DecimalMark>,
 }
 
