@@ -41,7 +41,8 @@ pub(super) struct Configuration {
     pub(super) hold: Option<Pause>,
     known: SharedSettings,
     watcher: BlockingWorker<Mounted, Result<Option<String>, FilesError>>,
-    last_read: Instant,
+    /// When the next check of the cluster's file is due.
+    next_read: Instant,
     /// Whether valid settings are stored on disk. A dry run stores nothing.
     keeps: bool,
     /// The hooks for the API, which runs in parallel to the ticks.
@@ -74,7 +75,7 @@ impl Configuration {
             hold: None,
             known,
             watcher,
-            last_read: Instant::now(),
+            next_read: Instant::now(),
             keeps,
             hooks: watch::Sender::default(),
         };
@@ -85,13 +86,16 @@ impl Configuration {
 
     /// Whether the cluster's file differs from the last version that was read. Waits at most [`GLANCE`].
     pub(super) async fn has_changed(&mut self) -> bool {
-        if self.watcher.is_idle() && self.last_read.elapsed() < REREAD_INTERVAL {
-            return false;
-        }
+        let is_due = !self.watcher.is_idle() || self.next_read <= Instant::now();
+        is_due && self.read_cluster_file().await
+    }
+
+    /// As [`Self::has_changed`], also if no check is due.
+    pub(super) async fn read_cluster_file(&mut self) -> bool {
         let Some(seen) = self.watcher.read(GLANCE, read_cluster_settings).await else {
             return false;
         };
-        self.last_read = Instant::now();
+        self.next_read = Instant::now() + REREAD_INTERVAL;
         match seen {
             Ok(text) if self.known != SharedSettings::Text(text.clone()) => {
                 self.known = SharedSettings::Text(text);
@@ -134,6 +138,8 @@ impl Configuration {
     /// The reason why all settings stay active, or why the last valid file of the cluster is used instead of the
     /// present one.
     pub(super) fn activate(&mut self, read: Reread) -> Result<(), String> {
+        // An admin who asks for a reload can have edited the cluster's file since the last check.
+        self.next_read = Instant::now();
         match read {
             Ok(active) => {
                 for warning in &active.loaded.warnings {

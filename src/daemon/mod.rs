@@ -150,7 +150,10 @@ async fn serve(agent: &mut Agent, signals: &mut Signals) -> &'static str {
             biased;
             _ = signals.terminate.recv() => return "SIGTERM",
             _ = signals.interrupt.recv() => return "SIGINT",
-            _ = signals.reload.recv() => reload(agent, None),
+            _ = signals.reload.recv() => {
+                agent.config.read_cluster_file().await;
+                reload(agent, None);
+            }
             at = beat.tick() => {
                 agent.follow_cluster().await;
                 answer_at = Some(at + SHORTEST_SAMPLE);
