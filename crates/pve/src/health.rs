@@ -59,14 +59,15 @@ impl Check {
 
 /// Runs all checks.
 pub async fn checks(layout: &Layout, pvesh: &Pvesh) -> Vec<Check> {
-    vec![
-        Check::from_result(version(pvesh).await),
-        Check::from_result(control_groups(layout)),
-        Check::from_result(cluster_files(layout)),
-        Check::from_result(journal(layout)),
-        Check::from_result(config_file(&layout.config_file())),
-        Check::from_result(search_processes(layout).await),
-    ]
+    let results = [
+        Some(version(pvesh).await),
+        Some(control_groups(layout)),
+        Some(cluster_files(layout)),
+        Some(journal(layout)),
+        config_file(&layout.config_file()),
+        Some(search_processes(layout).await),
+    ];
+    Vec::from_iter(results.into_iter().flatten().map(Check::from_result))
 }
 
 async fn version(pvesh: &Pvesh) -> Result<String, String> {
@@ -115,29 +116,21 @@ fn journal(layout: &Layout) -> Result<String, String> {
     Err("journald does not run: the agent's messages are lost".to_owned())
 }
 
-/// The file may contain secrets, and controls a process that runs as root.
-fn config_file(path: &Path) -> Result<String, String> {
+/// The file may contain secrets, and controls a process that runs as root. The check of the settings reports a missing file.
+fn config_file(path: &Path) -> Option<Result<String, String>> {
+    let name = path.display();
     let mode = match fs::metadata(path) {
         Ok(metadata) => metadata.permissions().mode() & 0o777,
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
-            return Ok(format!(
-                "{} does not exist: every setting has its default",
-                path.display()
-            ));
-        }
-        Err(e) => return Err(format!("{} cannot be read: {e}", path.display())),
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => return None,
+        Err(e) => return Some(Err(format!("{name} cannot be read: {e}"))),
     };
-    if mode & 0o027 == 0 {
-        return Ok(format!(
-            "{} is readable by root only (mode {mode:04o})",
-            path.display()
-        ));
-    }
     let what = if mode & 0o022 != 0 { "changed" } else { "read" };
-    Err(format!(
-        "{path} can be {what} by others (mode {mode:04o}): `chmod 0640 {path}`",
-        path = path.display()
-    ))
+    Some(match mode & 0o027 {
+        0 => Ok(format!("{name} is readable by root only (mode {mode:04o})")),
+        _ => Err(format!(
+            "{name} can be {what} by others (mode {mode:04o}): `chmod 0640 {name}`"
+        )),
+    })
 }
 
 /// The scripts of the autoscalers for VMs and for containers that this agent replaces. Both run as `python3 …/SCRIPT`.
@@ -193,7 +186,7 @@ mod tests {
     fn a_file_that_others_may_read_or_change_is_reported_with_the_remedy() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("config.yaml");
-        assert!(config_file(&path).is_ok(), "an absent file is no fault");
+        assert_eq!(config_file(&path), None);
         fs::write(&path, "").unwrap();
         for (mode, expected) in [
             (0o640, None),
@@ -201,7 +194,7 @@ mod tests {
             (0o660, Some("can be changed")),
         ] {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
-            let result = config_file(&path);
+            let result = config_file(&path).unwrap();
             assert_eq!(result.is_ok(), expected.is_none(), "{mode:o}: {result:?}");
             assert!(expected.is_none_or(|expected| result.unwrap_err().contains(expected)));
         }
