@@ -160,14 +160,12 @@ impl Summary {
     }
 
     fn text(&self) -> String {
-        let released = self.released().count();
         let is_done = |it: &&GuestResult| matches!(it, GuestResult::Requested { open: false, .. });
+        let elsewhere = self.results.iter().filter(is_done).count();
+        let released = self.released().count() + elsewhere;
         let mut text = format!("\n{} released", counted(released, "guest"));
         for (count, state) in [
-            (
-                self.results.iter().filter(is_done).count(),
-                "more on other nodes",
-            ),
+            (elsewhere, "of them on other nodes"),
             (self.unmanaged, "not managed"),
             (self.not_here, "not found on this node"),
         ] {

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use super::output::OutputFormat;
 use super::status::read_state;
 use super::table::{Table, terminal_width};
-use super::{CommandResult, Failure, agent, etc_pve, show, words};
+use super::{CommandResult, Failure, agent, block_on, etc_pve, show, words};
 use vm_autoscale_api::FromAllNodes;
 use vm_autoscale_history::{
     self as history, Columns, HistoryError, Month, Reader, ResourceMonth, Series, Trend, Trends,
@@ -19,6 +19,7 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::present::counted;
 use vm_autoscale_model::{Moment, Resource, VmId};
 use vm_autoscale_record::State;
+use vm_autoscale_report::one_guest;
 
 /// The arguments of `trends`.
 #[derive(Debug, clap::Args)]
@@ -60,8 +61,15 @@ pub(super) fn show_samples(
 pub(super) fn trends(args: &TrendsArgs, layout: &Layout, format: OutputFormat) -> CommandResult {
     let trends = fetch_or_read(layout, args.vm, "trends", |reader| {
         // Without a state the maximum is unknown; the other trends do not need it.
-        let most = read_state(layout).map(|state| state.maximums_of(args.vm));
-        reader.trends(args.vm, &most.unwrap_or_default(), clock::now())
+        let state = read_state(layout).ok();
+        let most = state.as_ref().map(|state| state.maximums_of(args.vm));
+        let mut trends = reader.trends(args.vm, &most.unwrap_or_default(), clock::now())?;
+        // The size is that of `report`, as in the daemon's answer.
+        let is_managed = state.is_some_and(|state| state.vm(args.vm).is_some());
+        if let Ok(Some(guest)) = block_on(one_guest(layout, args.vm, is_managed)) {
+            trends.follow_report(&guest);
+        }
+        Ok(trends)
     })?;
     Ok(show(format, &trends, || text(&trends.data)))
 }
@@ -258,20 +266,17 @@ fn lines(resource: Resource, trend: &Trend) -> Vec<(&'static str, String)> {
     // The fixed size that would have been enough.
     if let Some(size) = &trend.fixed_size {
         let would_do = amount(size.for_all);
-        lines.push((
-            "would do",
-            match size.at_least {
-                true => format!("{would_do} or more: the guest used all that it had at its peak"),
-                false => format!("{would_do} as a fixed size: the peak with headroom"),
-            },
-        ));
-        if size.for_99_percent < size.for_all {
-            let smaller = amount(size.for_99_percent);
-            lines.push((
-                "",
-                format!("{smaller} if the busiest 1 % of the time may be short"),
-            ));
-        }
+        let would_do = match (size.at_least, size.holds_from) {
+            (true, _) => {
+                format!("{would_do} or more: the guest is starved, which hides how much it needs")
+            }
+            (false, Some(from)) => format!(
+                "{would_do} as a fixed size; provisional until {}",
+                vm_autoscale_report::words::day(from)
+            ),
+            (false, None) => format!("{would_do} as a fixed size"),
+        };
+        lines.push(("would do", would_do));
         let days = match size.days {
             days if days < 1.0 => "less than a day".to_owned(),
             days => counted(days, "day"),

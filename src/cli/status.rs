@@ -181,6 +181,8 @@ fn warnings(state: &State, now: Moment) -> Vec<String> {
     for problem in &state.problems {
         match Problem::from(problem.what.clone()) {
             Problem::Killed(Some(vm)) => lines.push(format!("VM {vm}: {}", problem.why)),
+            // The guest can be unmanaged, and then has no row.
+            Problem::Rightsized(vm) => lines.push(format!("Guest {vm}: {}", problem.why)),
             Problem::Killed(None) => lines.push(format!("Node {}: {}", state.node, problem.why)),
             _ => {}
         }

@@ -6,7 +6,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use pve_sim::node::scenario::{OtherSpec, Scenario};
 use serde_json::{Value, json};
 
-use crate::support::{Node, QUICK, Run, Vm, eventually};
+use crate::support::{Daemon, Node, QUICK, Run, Vm, eventually};
 
 const SHARED: &str = "etc/pve/vm-autoscale";
 
@@ -56,6 +56,12 @@ fn connect(from: &Node, to: &Node, before: &str, after: &str) {
 const REFUSED: &str =
     "echo 'ssh: connect to host 192.0.2.2 port 22: Connection refused' >&2; exit 255";
 
+fn agent(node: &Node) -> Daemon {
+    let daemon = node.daemon();
+    daemon.eventually("the agent has decided", |_| true);
+    daemon
+}
+
 fn run(node: &Node, line: &str) -> Run {
     node.agent(line.split(' '))
 }
@@ -78,7 +84,7 @@ fn ends(run: &Run, code: i32, text: &str) {
 #[test]
 fn commands_reach_the_node_of_each_guest_and_print_one_result() {
     let [one, two] = cluster();
-    let _agents = [one.daemon(), two.daemon()];
+    let _agents = [agent(&one), agent(&two)];
     let managed = data(&one, "manage 201 --memory ..150%").succeeded();
     assert_eq!(
         (&managed.json()["vmid"], &*managed.stderr),
@@ -129,7 +135,7 @@ fn commands_reach_the_node_of_each_guest_and_print_one_result() {
 #[test]
 fn a_node_that_is_old_silent_or_without_the_guest_is_named() {
     let [one, two] = cluster();
-    let _agents = [one.daemon(), two.daemon()];
+    let _agents = [agent(&one), agent(&two)];
 
     connect(&one, &two, REFUSED, "");
     let partial = data(&one, "manage --all --cluster");
@@ -184,7 +190,7 @@ fn a_node_that_is_old_silent_or_without_the_guest_is_named() {
 #[test]
 fn history_and_explain_show_the_changes_on_an_earlier_node() {
     let [one, two] = cluster();
-    let _agents = [one.daemon(), two.daemon()];
+    let _agents = [agent(&one), agent(&two)];
     run(&one, "manage 201").succeeded();
     run(&one, "hint 201 --cpu 3").succeeded();
     eventually("the change is shared", || {
@@ -212,7 +218,7 @@ fn history_and_explain_show_the_changes_on_an_earlier_node() {
 fn a_release_of_the_cluster_reaches_what_each_agent_selects_and_shows_while_it_is_open() {
     let [one, two] = cluster();
     two.write_config(&format!("{QUICK}select: {{vms: [201]}}\n"));
-    let (_first, second) = (one.daemon(), two.daemon());
+    let (_first, second) = (agent(&one), agent(&two));
     let manages =
         |vms: Value| data(&one, "status --cluster").json()["nodes"][1]["agent"]["managed"] == vms;
     eventually("pve2 reports its guest", || manages(json!([201])));
@@ -230,7 +236,7 @@ fn a_release_of_the_cluster_reaches_what_each_agent_selects_and_shows_while_it_i
         "guest 201 on pve2: its release waits for the agent of its node (agent was stopped)",
     );
     ends(&run(&one, "status --cluster"), 3, "its release waits");
-    let _second = two.daemon();
+    let _second = agent(&two);
     eventually("the agent releases it", || manages(json!([])));
 
     run(&two, "manage 201").succeeded();
@@ -238,7 +244,7 @@ fn a_release_of_the_cluster_reaches_what_each_agent_selects_and_shows_while_it_i
     ends(
         &run(&one, "release --all --cluster"),
         0,
-        "1 more on other nodes",
+        "1 of them on other nodes",
     );
     assert!(manages(json!([])));
 }
@@ -246,7 +252,7 @@ fn a_release_of_the_cluster_reaches_what_each_agent_selects_and_shows_while_it_i
 #[test]
 fn a_release_from_before_the_last_manage_is_dropped_and_a_later_one_follows_the_guest() {
     let [one, two] = cluster();
-    let second = two.daemon();
+    let second = agent(&two);
     run(&two, "manage 201").succeeded();
     // pve1 comes back with the requests that waited there when it failed.
     two.set_conf(202, "tags", Some("autoscale"));
@@ -257,7 +263,7 @@ fn a_release_from_before_the_last_manage_is_dropped_and_a_later_one_follows_the_
             &request.to_string(),
         );
     }
-    let first = one.daemon();
+    let first = agent(&one);
     first.says("`manage` has opted the guest in since the request");
     first.says("sent to the agent of node pve2");
     eventually("the other request is carried out", || {

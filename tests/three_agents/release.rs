@@ -35,7 +35,7 @@ fn one_command_releases_the_vms_of_all_nodes_and_waits_for_an_agent_that_does_no
         "VM 101 is no longer managed",
         "VM 102: the agent of node pve2 is asked to release the guest",
         "VM 103: the agent of node pve3 is asked to release the guest",
-        "1 more on other nodes.\nNot released yet: 103",
+        "2 guests released, 1 of them on other nodes.\nNot released yet: 103",
     ] {
         assert!(run.stdout.contains(text), "{text}: {run:?}");
     }

@@ -13,6 +13,11 @@ pub(super) fn short(state: &State, vm: &VmState, now: Moment) -> (Tone, String) 
     if !wants.is_empty() {
         return (Tone::Stuck, format!("starved: wants {}", wants.join(", ")));
     }
+    // A change that is under way says more.
+    if !vm.starved.is_empty() && resources.iter().all(|it| it.target.is_none()) {
+        let of = Vec::from_iter(vm.starved.iter().map(Resource::to_string));
+        return (Tone::Stuck, format!("starved of {}", of.join(" and ")));
+    }
     let [cpu, memory] =
         resources.map(|resource| step(resource, has_problem(state, vm, resource.resource), now));
     if cpu == memory
@@ -36,10 +41,20 @@ pub(super) fn short(state: &State, vm: &VmState, now: Moment) -> (Tone, String) 
 /// The next step of `vm` with the reason of each resource.
 pub(super) fn long(state: &State, vm: &VmState, now: Moment) -> (Tone, String) {
     let (tone, _) = short(state, vm, now);
+    let resources = [&vm.cpu, &vm.memory];
+    let is_starved = resources.into_iter().any(|it| unmet_need(it).is_some())
+        || !vm.starved.is_empty() && resources.iter().all(|it| it.target.is_none());
+    match (is_starved, reasons(vm, now)) {
+        (true, text) => (tone, format!("starved; {text}")),
+        (false, text) => (tone, text),
+    }
+}
+
+fn reasons(vm: &VmState, now: Moment) -> String {
     let [cpu, memory] =
         [&vm.cpu, &vm.memory].map(|resource| words::next_and_why(vm.kind, resource, now));
     if cpu == memory {
-        return (tone, cpu);
+        return cpu;
     }
     let named = [("CPU", &vm.cpu, cpu), ("mem", &vm.memory, memory)].into_iter();
     let steps: Vec<String> = named
@@ -48,16 +63,12 @@ pub(super) fn long(state: &State, vm: &VmState, now: Moment) -> (Tone, String) {
         })
         .map(|(name, _, text)| format!("{name}: {text}"))
         .collect();
-    (tone, steps.join("; "))
+    steps.join("; ")
 }
 
 /// The size that a resource at its maximum or its ceiling needs, if it is short.
 pub(in crate::cli) fn unmet_need(resource: &ResourceState) -> Option<Amount> {
-    match resource.reason {
-        _ if resource.reason.lacks_only_margin(resource.need.get()) => None,
-        Reason::AtMax { wants, .. } | Reason::AtCeiling { wants, .. } => Some(wants),
-        _ => None,
-    }
+    resource.reason.unmet_need(resource.need.get())
 }
 
 fn has_problem(state: &State, vm: &VmState, resource: Resource) -> bool {
