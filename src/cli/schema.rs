@@ -62,6 +62,7 @@ pub fn definitions() -> Definitions {
     all.add::<api::Released>("released");
     all.add::<model::report::NeedReport>("report");
     all.add::<api::Resumed>("resumed");
+    all.add::<FromNodes<super::rightsize::RightsizedGuests>>("rightsize");
     all.add::<FromAllNodes<history::Series>>("samples");
     all.add::<record::State>("status");
     all.add::<FromAllNodes<history::Trends>>("trends");

@@ -160,8 +160,8 @@ mod tests {
     use std::path::Path;
     use std::time::Duration;
     use vm_autoscale_cluster::{
-        AgentReport, ReleaseRequest, SharedFiles, VmFacts, VmOverview, facts_path, report_path,
-        request_release,
+        AgentReport, ReleaseRequest, SharedFiles, VmFacts, VmOverview, facts_path, note_managed,
+        report_path, request_release,
     };
     use vm_autoscale_model::{Actor, Pause, Stored, VmId};
     use vm_autoscale_pve::VmConfig;
@@ -340,6 +340,20 @@ mod tests {
                 "131: its release waits for the agent of its node",
             ]
         );
+    }
+
+    #[test]
+    fn a_release_on_a_failed_node_shows_until_the_next_manage() {
+        let (_dir, layout) = recorded("one-offline", |node, report| {
+            if node == "pve1" {
+                report.releases.insert(vm(131), "locked".to_owned());
+            }
+        });
+        let shown = of_guests(&overview(&layout)).concat();
+        assert!(shown.contains("the request is on pve1"), "{shown}");
+        let later = clock::now() + Duration::from_secs(1);
+        note_managed(&Mounted::new(layout.clone()), vm(131), later).unwrap();
+        assert!(overview(&layout).vms.is_empty());
     }
 
     #[test]

@@ -15,7 +15,7 @@ use super::facts::{LastChange, VmFacts};
 use super::files::{FilesError, SharedFiles, VMS};
 use super::ha::HaStatus;
 use super::pause;
-use super::release_requests::requested_releases;
+use super::release_requests::{is_outdated, requested_releases};
 use super::report::AgentReport;
 
 /// The cluster, as seen by one node.
@@ -148,11 +148,23 @@ fn open_releases(
     let requested = requested_releases(files)?.into_iter();
     let requested = requested.filter(|vm| list.has(*vm));
     let mut open = BTreeMap::from_iter(requested.map(|vm| (vm, ClusterWarning::ReleaseRequested)));
+    let manages = |node: &NodeName, vm: &VmId| {
+        let managed = reports
+            .get(node)
+            .and_then(|it| it.as_ref()?.managed.as_ref());
+        managed.is_none_or(|all| all.contains(vm))
+    };
     for (node, report) in reports {
-        for (vm, why) in report.iter().flat_map(|report| &report.releases) {
+        let Some(report) = report else { continue };
+        for (vm, why) in &report.releases {
             let Some(guest) = list.get(*vm) else { continue };
             if guest.node == *node {
                 open.insert(*vm, ClusterWarning::ReleaseWaits(why.clone()));
+            } else if manages(&guest.node, vm) && !is_outdated(files, *vm, report.written) {
+                // The guest has failed over, and the request is on the disk of the failed node.
+                let why =
+                    format!("the request is on {node}, which had the guest; release it again");
+                open.entry(*vm).or_insert(ClusterWarning::ReleaseWaits(why));
             }
         }
     }

@@ -21,8 +21,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) fn wait(layout: &Layout, mut guests: BTreeMap<VmId, NodeName>) -> Vec<VmId> {
     let mut progressed = Instant::now();
     while !guests.is_empty() {
-        let seen = match overview(layout) {
-            Ok(seen) => seen,
+        let (seen, list) = match overview(layout) {
+            Ok(read) => read,
             Err(why) => {
                 print_stderr(format_args!(
                     "the releases on other nodes are unknown: {why}"
@@ -30,6 +30,12 @@ pub(super) fn wait(layout: &Layout, mut guests: BTreeMap<VmId, NodeName>) -> Vec
                 break;
             }
         };
+        // A request follows its guest, as after a failover.
+        for (vm, node) in &mut guests {
+            if let Some(guest) = list.get(*vm) {
+                node.clone_from(&guest.node);
+            }
+        }
         let before = guests.len();
         guests.retain(|vm, node| condition(&seen, *vm, node).is_some());
         if guests.len() < before {
@@ -45,10 +51,10 @@ pub(super) fn wait(layout: &Layout, mut guests: BTreeMap<VmId, NodeName>) -> Vec
     guests.into_keys().collect()
 }
 
-fn overview(layout: &Layout) -> Result<Overview, Box<dyn Error>> {
+fn overview(layout: &Layout) -> Result<(Overview, VmList), Box<dyn Error>> {
     let (members, list) = (Members::read(layout)?, VmList::read(layout)?);
     let files = Mounted::new(layout.clone()).for_one_pass();
-    Ok(Overview::read(&files, &members, &list, clock::now())?)
+    Ok((Overview::read(&files, &members, &list, clock::now())?, list))
 }
 
 fn node_in<'a>(seen: &'a Overview, node: &NodeName) -> Option<&'a NodeOverview> {
