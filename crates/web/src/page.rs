@@ -45,7 +45,10 @@ const FILES: &[(&str, &str, &[u8])] = &[
     ),
     ("/style.css", STYLE, include_bytes!("page/style.css")),
     script!("actions.js"),
+    script!("advice.js"),
+    script!("anyguest.js"),
     script!("attention.js"),
+    script!("batch.js"),
     script!("bulk.js"),
     script!("chart.js"),
     script!("cluster.js"),
@@ -53,6 +56,7 @@ const FILES: &[(&str, &str, &[u8])] = &[
     script!("data.js"),
     script!("events.js"),
     script!("examples.js"),
+    script!("failover.js"),
     script!("gain.js"),
     script!("guest.js"),
     script!("guests.js"),
@@ -65,6 +69,8 @@ const FILES: &[(&str, &str, &[u8])] = &[
     script!("recommendations.js"),
     script!("settings.js"),
     script!("show.js"),
+    script!("sizecard.js"),
+    script!("sizing.js"),
     script!("unmanaged.js"),
     script!("verdicts.js"),
     (
@@ -95,12 +101,16 @@ impl Page {
     /// Compresses each file once.
     pub(super) fn new() -> Self {
         let ready = |(path, kind, text): &(&'static str, &'static str, &'static [u8])| {
-            let digest = Sha256::digest(text);
+            let text = match *kind == SCRIPT {
+                true => without_comments(&String::from_utf8_lossy(text)).into(),
+                false => Bytes::from_static(text),
+            };
+            let digest = Sha256::digest(&text);
             let tag = digest.iter().take(8).map(|byte| format!("{byte:02x}"));
             let file = File {
                 kind,
-                plain: Bytes::from_static(text),
-                packed: pack(text, Compression::best()),
+                packed: pack(&text, Compression::best()),
+                plain: text,
                 tag: format!("\"{}\"", tag.collect::<String>()),
             };
             (*path, file)
@@ -133,6 +143,23 @@ impl Page {
         };
         response.ok()
     }
+}
+
+/// `script` with empty lines in place of those that are only a comment. The types are comments, and a sixth of the
+/// page's weight. The browser's messages keep the line numbers of the source, and a library its `/*!` with the licence.
+fn without_comments(script: &str) -> String {
+    let (mut kept, mut in_block) = (String::new(), false);
+    for line in script.lines() {
+        let text = line.trim();
+        let ends_here = text.find("*/").is_some_and(|at| at + 2 == text.len());
+        let is_block = in_block || text == "/**" || (text.starts_with("/**") && ends_here);
+        in_block = is_block && !ends_here;
+        if !is_block && !text.starts_with("//") {
+            kept += line;
+        }
+        kept.push('\n');
+    }
+    kept
 }
 
 /// Whether the sender of `headers` accepts gzip, as every browser does.
@@ -195,6 +222,16 @@ mod tests {
                 assert!(page.0.contains_key(file.as_str()), "{path} names {file}");
             }
         }
+    }
+
+    #[test]
+    fn only_lines_without_code_are_emptied() {
+        let comments = "// a\n/** b */\n  /**\n   * c\n   */\n";
+        let code = "/*! licence */\n/** d */ e(/** f */\n  * g); // h\n";
+        assert_eq!(
+            without_comments(&format!("{comments}{code}")),
+            format!("\n\n\n\n\n{code}")
+        );
     }
 
     #[test]

@@ -59,6 +59,41 @@ fn the_guests_of_a_filter_are_released_and_managed_after_a_preview() {
     assert_eq!(browser.complaints(), [""; 0], "no request was refused");
 }
 
+/// Gives VMs 101 and 102 a smaller size that holds, and VM 104 one that needs more evidence.
+const ADVISED: &str = "
+const send = fetch;
+window.fetch = async (path, request) => {
+  const response = await send(path, request);
+  if (!path.includes('/overview') || !response.ok) return response;
+  const {data} = await response.json();
+  const guest = (id) => data.report.guests.find(({vmid}) => vmid == id);
+  Object.assign(guest(104).memory, {size: 1536, advised: null, no_advice: 'too_early', holds_from: '2027-03-08T12:00:00Z'});
+  for (const id of [101, 102]) Object.assign(guest(id).memory, {size: 1536, advised: 1536, no_advice: null});
+  return new Response(JSON.stringify({data}), {headers: response.headers});
+};
+";
+
+#[test]
+#[ignore = "needs chromium-driver"]
+fn a_size_is_offered_only_with_its_evidence_and_the_right_to_set_it() {
+    let site = Site::with("profiles: {default: {mode: observe}}\n", &[]);
+    let browser = Browser::open(1280, false);
+    browser.before_each_page(ADVISED);
+    browser.go_as(ALICE, &site.url());
+    browser.says("~1.5 GiB from 8 Mar");
+    browser.run("document.querySelector('thead input').click()");
+    browser.says("3 selected");
+    // Alice may change only VM 101, and may not replace the limits of the configuration.
+    let offers =
+        "return [...document.querySelectorAll('.selection button')].map(one => one.innerText)";
+    eventually("the rights are known", || browser.run(offers) != json!([]));
+    assert_eq!(browser.run(offers), json!(["Set 1 size…"]));
+    browser.run("document.querySelector('.selection button').click()");
+    browser.says("Left out. 1.5 GiB is provisional until 8 Mar");
+    browser.says("Nothing has changed yet");
+    assert_eq!(browser.complaints(), [""; 0]);
+}
+
 #[test]
 #[ignore = "needs chromium-driver"]
 fn a_user_who_may_only_see_a_guest_is_offered_nothing() {

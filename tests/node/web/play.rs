@@ -1,11 +1,73 @@
-//! The page of `pve-sim play`, from the printed link to a bill.
+//! The page of `pve-sim play`: from the printed link to a bill, to the right sizes, and to room for a failover.
 
-use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
+use std::io::{BufRead, BufReader, Lines, Write};
+use std::process::{Child, ChildStdout, Command, Stdio};
 
 use super::browser::Browser;
 use super::site::ROOT;
 use super::stories::{picture_of_manual, pictures};
+use crate::support::eventually;
+
+/// `pve-sim play --page`. Its shell ends with its input, also after a panic.
+struct Play {
+    process: Child,
+    output: Lines<BufReader<ChildStdout>>,
+}
+
+impl Play {
+    /// Starts it with `options`, and opens the link that it prints.
+    fn open(options: &[&str]) -> (Self, Browser) {
+        let mut process = Command::new(env!("CARGO_BIN_EXE_pve-sim"))
+            .args(["play", "--page"])
+            .args(options)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut output = BufReader::new(process.stdout.take().unwrap()).lines();
+        let link =
+            output.find_map(|line| Some(line.unwrap().strip_prefix("The web page: ")?.to_owned()));
+        let browser = Browser::open(1440, false);
+        browser.go(&link.unwrap());
+        let mut play = Self { process, output };
+        // This reads the rest of the greeting.
+        play.shell("true");
+        (play, browser)
+    }
+
+    /// Runs `command` in the shell of the first node, and returns its output.
+    #[track_caller]
+    fn shell(&mut self, command: &str) -> String {
+        let input = self.process.stdin.as_mut().unwrap();
+        writeln!(input, "({command}) </dev/null 2>&1; echo \"ended with $?\"").unwrap();
+        let mut all = String::new();
+        loop {
+            let line = self.output.next().unwrap().unwrap();
+            if let Some(code) = line.strip_prefix("ended with ") {
+                assert_eq!(code, "0", "{command}: {all}");
+                return all;
+            }
+            all += &format!("{line}\n");
+        }
+    }
+
+    fn end(mut self) {
+        assert!(self.process.wait().unwrap().success());
+    }
+}
+
+/// Confirms the preview in the open dialog with `button`, and waits until all `count` guests are done.
+#[track_caller]
+fn confirm(browser: &Browser, button: &str, count: u64) {
+    browser.click(button);
+    for done in 1..=count {
+        eventually("the next guest is done", || {
+            let good = "return document.querySelectorAll('.batch .good').length";
+            browser.run(good).as_u64() >= Some(done)
+        });
+    }
+    browser.says(&format!("Finished: {count} done."));
+}
 
 /// Takes a picture at both widths and in both themes, and checks each view.
 fn inspect(browser: &Browser, name: &str) {
@@ -27,18 +89,7 @@ fn inspect(browser: &Browser, name: &str) {
 #[test]
 #[ignore = "needs chromium-driver"]
 fn a_new_user_sees_the_gain_and_opts_all_guests_in() {
-    // The shell of `play` ends with its input, also after a panic.
-    let mut play = Command::new(env!("CARGO_BIN_EXE_pve-sim"))
-        .args(["play", "--page"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut lines = BufReader::new(play.stdout.take().unwrap()).lines();
-    let link =
-        lines.find_map(|line| Some(line.unwrap().strip_prefix("The web page: ")?.to_owned()));
-    let browser = Browser::open(1440, false);
-    browser.go(&link.unwrap());
+    let (play, browser) = Play::open(&[]);
     for text in [
         "none managed",
         "Starved: erp",
@@ -56,13 +107,7 @@ fn a_new_user_sees_the_gain_and_opts_all_guests_in() {
 
     browser.run("document.querySelector('thead input').click()");
     browser.click("Manage 19…");
-    browser.click("Manage 19 guests");
-    for done in 1..=19 {
-        crate::support::eventually("the next guest is managed", || {
-            browser.text().matches("Managed with").count() >= done
-        });
-    }
-    browser.says("Finished: 19 done.");
+    confirm(&browser, "Manage 19 guests", 19);
     browser.click("Close");
     for (name, view, text) in [
         ("after", "", "19 managed"),
@@ -74,7 +119,7 @@ fn a_new_user_sees_the_gain_and_opts_all_guests_in() {
     }
     browser.run("location.hash = '#/ledger?by=pool'");
     browser.click("Previous month");
-    crate::support::eventually("each pool has a whole month", || {
+    eventually("each pool has a whole month", || {
         // VM 118 has 8 cores and 16 GiB, which cost 0.16 an hour.
         let text = browser.text();
         ["107.52", "111.36", "115.20", "119.04"]
@@ -96,5 +141,139 @@ fn a_new_user_sees_the_gain_and_opts_all_guests_in() {
         browser.run("return location.origin").as_str().unwrap(),
     );
     browser.says("Log in to Proxmox VE");
-    assert!(play.wait().unwrap().success());
+    play.end();
+}
+
+/// Selects the guests `names` in the table: `VM 117`.
+fn select(browser: &Browser, names: &[&str]) {
+    for name in names {
+        let field = format!("document.querySelector('[aria-label=\"Select {name}\"]')");
+        eventually(name, || {
+            browser.run(&format!("{field}?.click(); return !!{field}")) == true
+        });
+    }
+}
+
+/// Waits until the row of the guest `vmid` says `text`.
+#[track_caller]
+fn row_says(browser: &Browser, vmid: u32, text: &str) {
+    let row = format!("document.querySelector('.guests tr:has([href$=\"/{vmid}\"])')");
+    eventually(&format!("the row of {vmid} says {text}"), || {
+        browser.run(&format!("return {row}?.innerText.includes({text:?})")) == true
+    });
+}
+
+const FILES: &str = "cd $PVE_SIM_ROOT/etc/pve/local && tail -n +1 qemu-server/*.conf lxc/*.conf";
+/// Shuts down and starts each VM with pending options.
+const POWER_CYCLES: &str =
+    "cd $PVE_SIM_ROOT/etc/pve/local/qemu-server && for file in $(grep -l PENDING *.conf); do
+    qm shutdown ${file%.conf} && qm start ${file%.conf} || exit; done";
+
+#[test]
+#[ignore = "needs chromium-driver"]
+fn two_actions_leave_no_guest_starved_or_oversized_and_their_undo_restores_each_file() {
+    let (mut play, browser) = Play::open(&[]);
+    let before = play.shell(FILES);
+    row_says(&browser, 118, "3 GiB\t10.8 GiB");
+
+    browser.click("Set 8 sizes…");
+    browser.says("Nothing has changed yet");
+    browser.says("Memory 16 GiB → 3 GiB at the next power cycle");
+    inspect(&browser, "set-size");
+    assert_eq!(play.shell(FILES), before, "a preview");
+    confirm(&browser, "Set the size of 8 guests", 8);
+    browser.click("Close");
+    row_says(&browser, 118, "3 GiB staged");
+    inspect(&browser, "staged");
+
+    let staged = play.shell(FILES);
+    for is_undone in [true, false] {
+        select(&browser, &["VM 117", "container 204"]);
+        browser.click("Let 2 grow…");
+        browser.says("CPU can grow from 2 cores to 4 cores after a power cycle");
+        browser.run("document.querySelector('.maximum input').select()");
+        browser.press("6");
+        browser.says("CPU can grow from 2 cores to 6 cores after a power cycle");
+        browser.says("Nothing has changed yet");
+        assert_eq!(play.shell(FILES), staged, "a preview");
+        if is_undone {
+            inspect(&browser, "grow");
+        }
+        confirm(&browser, "Let 2 guests grow", 2);
+        if is_undone {
+            browser.click("Undo");
+            browser.says("Finished: 2 undone");
+            assert_eq!(play.shell(FILES), staged);
+        }
+        browser.click("Close");
+        browser.says(if is_undone {
+            "none managed"
+        } else {
+            "2 managed"
+        });
+    }
+
+    // The page follows without a reload.
+    play.shell(POWER_CYCLES);
+    row_says(&browser, 118, "of 3 GiB");
+    eventually("no guest is starved or oversized", || {
+        browser
+            .run("return document.querySelector('.starved, .oversized, .staged')")
+            .is_null()
+    });
+    inspect(&browser, "sized");
+
+    browser.run("document.querySelector('thead input').click()");
+    browser.click("Undo 8 sizes…");
+    confirm(&browser, "Undo the size of 8 guests", 8);
+    browser.click("Close");
+    select(&browser, &["VM 117", "container 204"]);
+    browser.click("Release 2…");
+    browser.says("Also undo");
+    browser.run("document.querySelector('.option input').click()");
+    browser.click("Release 2 guests");
+    browser.says("Finished");
+    play.shell(POWER_CYCLES);
+    assert_eq!(play.shell(FILES), before);
+    assert_eq!(browser.complaints(), [""; 0]);
+    play.end();
+}
+
+#[test]
+#[ignore = "needs chromium-driver"]
+fn a_cluster_opens_on_its_failover_and_the_guests_of_all_nodes_close_the_gap() {
+    let (mut play, browser) = Play::open(&["--nodes", "3"]);
+    for text in ["The cluster cannot lose", "21 guests, none managed"] {
+        browser.says(text);
+    }
+    assert_eq!(browser.run("return location.hash"), "#/cluster");
+    browser.says("with room kept for a failover");
+    inspect(&browser, "failover-no");
+    browser.picture(&picture_of_manual("cluster"), false);
+
+    browser.click("202 db2");
+    browser.says("VM 202 is not managed on pve2");
+    browser.click("Manage…");
+    confirm(&browser, "Manage 1 guest", 1);
+    browser.click("Close");
+    for text in ["VM 202 is managed on pve2", "Manage by root@pam"] {
+        browser.says(text);
+    }
+    inspect(&browser, "guest-elsewhere");
+    browser.click("← All guests");
+    browser.says("21 guests, 1 managed");
+
+    browser.run("document.querySelector('thead input').click()");
+    browser.click("Manage 20…");
+    confirm(&browser, "Manage 20 guests", 20);
+    browser.click("Close");
+    browser.says("The cluster can lose any node with the agent");
+    let config = play.shell("ssh pve3 qm config 301");
+    assert!(config.contains("tags: autoscale"), "{config}");
+    inspect(&browser, "failover-with-agent");
+    let mut complaints = browser.complaints();
+    // The agent has no answer about failover in its first seconds.
+    complaints.retain(|text| !(text.contains("cluster/failover") && text.contains("503")));
+    assert_eq!(complaints, [""; 0]);
+    play.end();
 }

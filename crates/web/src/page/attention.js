@@ -2,20 +2,25 @@
 // The things that need a person: one entry for each cause, with its guests and its remedy.
 
 import {html, useState} from './preact.js';
+import {Actions} from './bulk.js';
 import {RESOURCES, UNITS, counted} from './data.js';
 import {Notice, TextWithCommands, amount, named, sentence} from './show.js';
+import {isTight} from './sizing.js';
 /** @import {Guest, Live} from './types.js' */
-/** @typedef {{kind: string, cause: string, remedy?: string, guest?: {vmid: number, name?: string}, detail?: string}} Finding */
+/** @typedef {{kind: string, cause: string, remedy?: string, action?: string, guest?: {vmid: number, name?: string}, detail?: string}} Finding */
 
 /** The number of causes, and of guests of one cause, that are shown at first. */
 const AT_FIRST = 3;
+/** The largest number of guests for one button. Proxmox VE is asked for the permissions on each. */
+const OFFERED = 100;
 
-/** The cause and the remedy, by the last word in the name of a guest's problem. @type {Record<string, string[]>} */
+/** The cause, the remedy and its action, by the last word in the name of a guest's problem. @type {Record<string, string[]>} */
 const CAUSES = {
-  max: ['At the maximum', 'Raise the maximum of the guest.'],
-  ceiling: ['Cannot grow while running', 'Prepare the guest, then shut it down and start it.'],
+  max: ['At the maximum', 'Needs a higher maximum.', 'grow'],
+  ceiling: ['Cannot grow while running', 'Needs other settings, and then a power cycle.', 'grow'],
+  rightsized: ['Starved since its size was set', 'Needs its earlier size.', 'undo'],
   failover: ['Too large for a failover', 'Make room on another node.'],
-  reduced: ['Waiting for its own size', 'Move or stop a guest of this node.'],
+  reduced: ['Waiting for its owner\'s size', 'Move or stop a guest of this node.'],
   unmeasured: ['Not measured or not changed', 'The page of the guest names the setting to change.'],
   unreadable: ['Settings not usable', 'Correct the settings that Doctor names.'],
   program: ['The policy program fails', 'Look for its error under Events.'],
@@ -27,20 +32,26 @@ const CAUSES = {
 function findings({agent, problems = [], releases = [], vms}, guests) {
   /** @type {Finding[]} */
   const all = [];
-  const guestWith = (/** @type {number} */ vmid) => vms.find((vm) => vm.vmid === vmid) ?? {vmid};
+  const guestWith = (/** @type {number} */ vmid) => guests.find((one) => one.vmid === vmid) ?? vms.find((vm) => vm.vmid === vmid) ?? {vmid};
   if (agent?.config_rejected) all.push({kind: 'bad', cause: 'The configuration file is not active', remedy: agent.config_rejected});
   for (const {why} of problems.filter(({vm}) => !vm)) all.push({kind: 'warn', cause: sentence(why)});
   for (const {what, vm, why} of problems) {
-    const [cause, remedy] = CAUSES[what.split('-').at(-1) ?? ''] ?? ['Other problems'];
-    if (vm) all.push({kind: 'warn', cause, remedy, guest: guestWith(vm), detail: why});
+    const [cause, remedy, action] = CAUSES[what.split('-').at(-1) ?? ''] ?? ['Other problems'];
+    if (vm) all.push({kind: 'warn', cause, remedy, action, guest: guestWith(vm), detail: why});
   }
   const starved = guests.filter(({vmid, verdict}) => verdict === 'starved' && !problems.some(({vm}) => vm === vmid));
   for (const guest of starved) {
     const short = RESOURCES.filter((name) => guest[name].verdict === 'starved');
     const sizes = (/** @type {'has' | 'size'} */ key) => short.map((name) => amount(UNITS[name], guest[name][key])).join(' and ');
     const command = guest.next[0] ? ` \`${guest.next[0].command}\`` : '';
-    const remedy = starved.length > 1 ? 'Allow them larger sizes.' : `Allow it ${sizes('size')}.`;
-    all.push({kind: 'warn', cause: 'Starved', remedy, guest, detail: `often uses all of its ${sizes('has')}.${command}`});
+    const isLarger = short.every((name) => (guest[name].size ?? 0) > (guest[name].has ?? 0));
+    const remedy = starved.length === 1 && isLarger ? `${sizes('size')} would do.` : undefined;
+    all.push({kind: 'warn', cause: 'Starved', remedy, action: 'grow', guest, detail: `is short at ${sizes('has')}.${command}`});
+  }
+  for (const guest of guests.filter((one) => one.verdict !== 'starved' && isTight(one))) {
+    const tight = RESOURCES.filter((name) => guest[name].grow_to);
+    const sizes = (/** @type {'has' | 'peak' | 'grow_to'} */ key) => tight.map((name) => amount(UNITS[name], guest[name][key])).join(' and ');
+    all.push({kind: 'info', cause: 'Nearly full', action: 'grow', guest, detail: `the peak was ${sizes('peak')} of ${sizes('has')}; ${sizes('grow_to')} would do.`});
   }
   for (const {vmid, by, why} of releases) {
     all.push({kind: 'info', cause: 'A release waits', guest: guestWith(vmid), detail: `requested by ${by}; ${why}`});
@@ -51,26 +62,28 @@ function findings({agent, problems = [], releases = [], vms}, guests) {
   return all;
 }
 
-/** @param {{state: NonNullable<Live['state']>, guests?: Guest[]}} props */
-export function Attention({state, guests}) {
+/** `isQuiet`: other findings stand beside these. @param {{state: NonNullable<Live['state']>, guests?: Guest[], isQuiet?: boolean}} props */
+export function Attention({state, guests, isQuiet}) {
   const [isWhole, setWhole] = useState(false);
   const groups = [...Map.groupBy(findings(state, guests ?? []), ({cause}) => cause).values()];
   const shown = isWhole ? groups : groups.slice(0, AT_FIRST);
   return html`<div class="checks attention">
-    ${shown.map((group) => html`<${Cause} key=${group[0].cause} group=${group} />`)}
-    ${guests && !groups.length && html`<${Notice} kind="good"><strong>No problem found.</strong><//>`}
+    ${shown.map((group) => html`<${Cause} key=${group[0].cause} group=${group} known=${guests ?? []} />`)}
+    ${guests && !groups.length && !isQuiet && html`<${Notice} kind="good"><strong>No problem found.</strong><//>`}
     ${shown.length < groups.length &&
     html`<button type="button" class="small" onClick=${() => setWhole(true)}>${counted(groups.length - shown.length, 'more cause')}</button>`}
     ${guests && groups.length < AT_FIRST && html`<${Offer} guests=${guests} />`}
   </div>`;
 }
 
-/** @param {{group: Finding[]}} props */
-function Cause({group}) {
-  const [{kind, cause, remedy}] = group;
+/** @param {{group: Finding[], known: Guest[]}} props */
+function Cause({group, known}) {
+  const [{kind, cause, remedy, action}] = group;
   const guests = [...new Set(group.flatMap(({guest}) => guest ?? []))];
   if (!guests.length) return html`<${Notice} kind=${kind}><${TextWithCommands} text=${remedy ? `${cause}: ${remedy}` : cause} /><//>`;
+  const suited = known.filter((guest) => guests.includes(guest) && (action !== 'grow' || isTight(guest)));
   return html`<${Notice} kind=${kind}>
+    ${action && html`<${Actions} guests=${suited.slice(0, OFFERED)} only=${[action]} isInline />`}
     <strong>${cause}: </strong>
     ${guests.slice(0, AT_FIRST).map(({vmid, name}, i) => html`${i > 0 && ', '}<a href=${`#/vm/${vmid}`}>${name || vmid}</a>`)}
     ${guests.length > AT_FIRST && ` and ${guests.length - AT_FIRST} more`}
@@ -81,8 +94,17 @@ function Cause({group}) {
   <//>`;
 }
 
-/** The guests that could give memory back if they were managed, or else the managed ones. @param {{guests: Guest[]}} props */
+/** The guests that can get a smaller size, or else those that could lend memory if they were managed, or else the managed ones. @param {{guests: Guest[]}} props */
 function Offer({guests}) {
+  const large = guests.filter(({memory: {advised, configured}}) => advised && configured && advised < configured);
+  const excess = large.reduce((sum, {memory}) => sum + (memory.configured ?? 0) - (memory.advised ?? 0), 0);
+  if (large.length) {
+    return html`<${Notice}>
+      <${Actions} guests=${large.slice(0, OFFERED)} only=${['rightsize']} isInline />
+      <strong>Too large: ${counted(large.length, 'guest')}</strong>
+      <p class="soft">${amount('MiB', excess)} less would do.</p>
+    <//>`;
+  }
   const able = guests.filter((guest) => guest.freed_live_mib > 0);
   const unmanaged = able.filter(({managed}) => !managed);
   const shown = unmanaged.length ? unmanaged : able;
@@ -91,7 +113,7 @@ function Offer({guests}) {
   return html`<${Notice}>
     <strong>${counted(shown.length, 'guest')} could lend ${amount('MiB', freed)}</strong> without a restart.
     ${unmanaged.length
-      ? html`<p class="soft"><a href="#/?managed=no&by=waste">Show the largest first</a>, and select those to manage.</p>`
+      ? html`<p class="soft"><a href=${`${location.hash.split('?')[0] || '#/'}?managed=no&by=waste`}>Show the largest first</a>, and select those to manage.</p>`
       : html`<p class="soft">By default, a managed guest keeps its memory until the node needs it.</p>`}
   <//>`;
 }

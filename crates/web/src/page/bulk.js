@@ -1,81 +1,78 @@
 // @ts-check
-// Manages, prepares or releases several guests: first a preview, then one command after the other.
+// The actions on one or more guests, and their buttons.
 
-import {html, useEffect, useRef, useState} from './preact.js';
-import {Dialog} from './actions.js';
+import {html, useEffect, useState} from './preact.js';
+import {openBatch, send} from './batch.js';
 import {Choice, Loading} from './controls.js';
-import {NAMES, RESOURCES, UNITS, counted, outdateOverview} from './data.js';
+import {NAMES, RESOURCES, UNITS} from './data.js';
 import {ask} from './live.js';
-import {Failure, Name, Notice, TextWithCommands, amount, place, sentence} from './show.js';
-/** @import {Guest, Live, Schemas} from './types.js' */
-/** @typedef {{kind: 'info' | 'good' | 'warn' | 'bad', text: string, isDue?: boolean}} Step */
-/**
- * @typedef {object} Action
- * @property {string} effect
- * @property {(guest: Guest) => boolean} suits
- * @property {(guest: Guest) => Step | Promise<Step>} preview
- * @property {(guest: Guest, profile: string) => Promise<Step>} run
- */
+import {Failure, amount, sentence} from './show.js';
+import {GROW, SET_SIZE, UNDO_SIZE, isTight, release, unprepare} from './sizing.js';
+/** @import {Action, Step} from './batch.js' */
+/** @import {FieldEvent, Guest, Schemas} from './types.js' */
 
-/** The shortest time between two commands, in milliseconds. The server accepts two each second. */
-const PACE = 650;
-let lastCommandAt = -PACE;
-
-/** @param {Guest} guest @param {string} command */
-async function send(guest, command, body = {}) {
-  await new Promise((done) => setTimeout(done, lastCommandAt + PACE - performance.now()));
-  lastCommandAt = performance.now();
-  return ask(`${place(guest)}/${command}`, 'POST', body);
-}
-
-const due = (/** @type {string} */ text) => /** @type {Step} */ ({kind: 'info', text, isDue: true});
-const failed = (/** @type {Error} */ {message}) => /** @type {Step} */ ({kind: 'bad', text: sentence(message)});
+/** The labels of the action `name`. It suits the guests for which the user has that right. @param {string} name @param {Action['suits']} suits */
+const plain = (name, suits) => ({
+  button: (/** @type {number | undefined} */ count) => `${sentence(name)}${count ? ` ${count}` : ''}`,
+  title: (/** @type {string} */ guests) => `${sentence(name)} ${guests}`,
+  suits: (/** @type {Guest} */ guest) => suits(guest) && Boolean(guest.may?.includes(name)),
+});
 
 /** @type {Record<string, Action>} */
 const ACTIONS = {
+  rightsize: SET_SIZE,
+  grow: GROW,
+  undo: UNDO_SIZE,
   manage: {
+    ...plain('manage', ({managed}) => !managed),
     effect: 'Each guest gets the tag of the profile, and the agent then sizes it within the limits of that profile. No guest is restarted. Release undoes this.',
-    suits: ({managed}) => !managed,
-    preview({cpu, memory, freed_live_mib: freed}) {
-      const lends = freed > 0 ? `; can lend about ${amount('MiB', freed)}` : '';
-      return due(`Has ${amount('cores', cpu.has)} and ${amount('MiB', memory.has)}${lends}`);
+    Options({live, input, set}) {
+      const profiles = live.state?.agent?.profiles ?? [];
+      const options = profiles.map((one) => [one === 'default' ? '' : one, `Profile: ${one}`]);
+      return profiles.length > 1 && html`<${Choice} label="Profile" value=${input.profile} options=${options} onChange=${(/** @type {string} */ profile) => set({profile})} />`;
     },
-    async run(guest, profile) {
-      /** @type {Schemas['manage']} */
-      const done = await send(guest, 'manage', profile ? {profile} : {});
-      return {kind: 'good', text: `Managed with the profile ${done.profile}`};
+    preview(guest, {profile}) {
+      const {cpu, memory, freed_live_mib: freed} = guest;
+      const lends = freed > 0 ? `; can lend about ${amount('MiB', freed)}` : '';
+      /** @returns {Promise<Step>} */
+      const run = async () => {
+        /** @type {Schemas['manage']} */
+        const done = await send(guest, 'manage', profile ? {profile} : {});
+        return {kind: 'good', text: `Managed with the profile ${done.profile}`};
+      };
+      return {kind: 'info', text: `Has ${amount('cores', cpu.has)} and ${amount('MiB', memory.has)}${lends}`, run};
     },
   },
   prepare: {
+    ...plain('prepare', ({kind}) => kind === 'qemu'),
     effect: 'These settings let a VM change its size while it runs. Most of them apply after you shut the VM down and start it. No VM is restarted.',
-    suits: ({kind}) => kind === 'qemu',
     async preview(guest) {
       /** @type {Schemas['prepare']} */
       const {command, not_advised = [], not_known = []} = await send(guest, 'prepare', {dry_run: true});
-      const remarks = [...not_advised, ...not_known].map((why) => `${sentence(why)}.`);
-      return {kind: 'info', text: [command ? `\`${command}\`` : 'Nothing to change.', ...remarks].join(' '), isDue: Boolean(command)};
-    },
-    async run(guest) {
-      /** @type {Schemas['prepare']} */
-      const {done, pending} = await send(guest, 'prepare');
-      if (!done) return {kind: 'warn', text: 'Nothing was changed'};
-      return {kind: 'good', text: pending.length ? `Prepared. Waiting for a power cycle: ${pending.join(', ')}` : 'Prepared'};
+      const note = [...not_advised, ...not_known].map((why) => `${sentence(why)}.`).join(' ');
+      /** @returns {Promise<Step>} */
+      const run = async () => {
+        /** @type {Schemas['prepare']} */
+        const {done, pending} = await send(guest, 'prepare');
+        if (!done) return {kind: 'warn', text: 'Nothing was changed'};
+        return {kind: 'good', text: pending.length ? `Prepared. Waiting for a power cycle: ${pending.join(', ')}` : 'Prepared'};
+      };
+      return command ? {kind: 'info', text: `\`${command}\``, note, run} : {kind: 'info', text: 'Nothing to change.', note};
     },
   },
   release: {
-    effect: 'Each guest gets its own settings back, and the agent stops managing it.',
-    suits: ({managed}) => managed,
-    preview(guest) {
+    ...plain('release', ({managed}) => managed),
+    effect: "Each guest gets its owner's size back, and the agent stops managing it.",
+    Options: ({guests, input, set}) => guests.some(ACTIONS.prepare.suits) && html`<label class="option">
+      <input type="checkbox" checked=${Boolean(input.unprepare)} onChange=${(/** @type {FieldEvent} */ e) => set({unprepare: e.currentTarget.checked ? 'yes' : ''})} />
+      Also undo the settings of "Let it grow" and "Prepare"
+    </label>`,
+    preview(guest, input) {
       const changes = RESOURCES.filter((name) => guest[name].configured !== guest[name].has).map(
         (name) => `${NAMES[name]} ${amount(UNITS[name], guest[name].has)} → ${amount(UNITS[name], guest[name].configured)}`,
       );
-      return due(sentence(changes.join(', ') || 'keeps its size'));
-    },
-    async run(guest) {
-      /** @type {Schemas['released'] | {waits: string}} */
-      const done = await send(guest, 'release');
-      if ('waits' in done) return {kind: 'warn', text: `The release waits: ${done.waits}`};
-      return {kind: done.attention.length ? 'warn' : 'good', text: ['Released', ...done.attention].join('; ')};
+      const run = async () => release(guest, input.unprepare && ACTIONS.prepare.suits(guest) ? await unprepare(guest) : undefined);
+      return {kind: 'info', text: sentence(changes.join(', ') || 'keeps its size'), run};
     },
   },
 };
@@ -99,79 +96,24 @@ function useRights(guests) {
 }
 
 /**
- * A button for each action that suits one of `guests` and that the user may take.
- * @param {{guests: Guest[], live: Live, onDone?: () => void}} props
+ * A button for each action that suits one of `guests` and that the user may take. `only` names some actions. `isInline`: the
+ * buttons stand in a text, and leave no trace if there are none.
+ * @param {{guests: Guest[], only?: string[], isInline?: boolean, onDone?: () => void}} props
  */
-export function Actions({guests, live, onDone}) {
+export function Actions({guests, only, isInline, onDone}) {
   const {rights, problem} = useRights(guests);
-  const [open, setOpen] = useState(/** @type {{name: string, guests: Guest[]} | undefined} */ (undefined));
-  const offers = Object.entries(ACTIONS)
-    .map(([name, {suits}]) => ({name, guests: guests.filter((guest) => suits(guest) && rights?.[guest.vmid]?.includes(name))}))
-    .filter((offer) => offer.guests.length);
-  const close = (/** @type {boolean} */ hasRun) => {
-    setOpen(undefined);
-    if (!hasRun) return;
-    outdateOverview();
-    live.refresh();
-    onDone?.();
-  };
+  const known = guests.map((guest) => ({...guest, may: rights?.[guest.vmid]}));
+  const offers = Object.entries(ACTIONS).filter(([name, {suits}]) => (!only || only.includes(name)) && known.some(suits));
+  const main = offers.find(([name]) => (name === 'grow' ? guests.every(isTight) : name === 'rightsize' ? !guests.every(isTight) : name === 'manage'))?.[0];
+  const buttons = offers.map(([name, action]) => {
+    const open = () => openBatch({action, guests: known.filter((guest) => action.suits(guest) || action.isLeftOut?.(guest)), onDone});
+    return html`<button type="button" key=${name} class=${isInline ? 'small' : name === main ? 'main' : ''} onClick=${open}>
+      ${action.button(guests.length > 1 ? known.filter(action.suits).length : undefined)}…
+    </button>`;
+  });
+  if (isInline) return buttons;
   return html`<${Failure} problem=${problem} />
     ${!rights && !problem && html`<${Loading} what="Checking your permissions" />`}
-    ${rights && guests.length > 0 && !offers.length && html`<span class="soft">Your permissions allow no change.</span>`}
-    ${offers.map((offer) => html`<button type="button" key=${offer.name} class=${offer.name === 'manage' ? 'main' : ''} onClick=${() => setOpen(offer)}>
-      ${sentence(offer.name)}${guests.length > 1 && ` ${offer.guests.length}`}…
-    </button>`)}
-    ${open && html`<${Batch} ...${open} profiles=${live.state?.agent?.profiles ?? []} onClose=${close} />`}`;
-}
-
-/**
- * The dialog of one action. One failure does not stop the other guests; closing the dialog does.
- * @param {{name: string, guests: Guest[], profiles: string[], onClose: (hasRun: boolean) => void}} props
- */
-function Batch({name, guests, profiles, onClose}) {
-  const action = ACTIONS[name];
-  const [steps, setSteps] = useState(/** @type {Record<number, Step | undefined>} */ ({}));
-  const [phase, setPhase] = useState(/** @type {'preview' | 'ready' | 'running' | 'done'} */ ('preview'));
-  const [profile, setProfile] = useState('');
-  const isOpen = useRef(true);
-  const each = async (/** @type {Guest[]} */ some, /** @type {Action['preview']} */ work) => {
-    for (const guest of some) {
-      if (!isOpen.current) return;
-      const result = work(guest);
-      const step = result instanceof Promise ? await result.catch(failed) : result;
-      setSteps((old) => ({...old, [guest.vmid]: step}));
-    }
-  };
-  useEffect(() => {
-    each(guests, action.preview).then(() => setPhase('ready'));
-    return () => (isOpen.current = false);
-  }, []);
-  const waiting = guests.filter(({vmid}) => steps[vmid]?.isDue);
-  const run = () => {
-    setPhase('running');
-    each(waiting, (guest) => action.run(guest, profile)).then(() => setPhase('done'));
-  };
-  const count = (/** @type {string[]} */ ...kinds) => Object.values(steps).filter((step) => step && kinds.includes(step.kind)).length;
-  const status = {
-    preview: `Checked ${Object.keys(steps).length} of ${guests.length}…`,
-    ready: 'Nothing has changed yet.',
-    running: `${waiting.length} to go…`,
-    done: `Finished: ${count('good')} done${count('warn', 'bad') ? `, ${count('warn', 'bad')} to check` : ''}.`,
-  };
-  return html`<${Dialog} title=${`${sentence(name)} ${counted(guests.length, 'guest')}`} onClose=${() => onClose(phase === 'running' || phase === 'done')}>
-    <p>${action.effect}</p>
-    ${name === 'manage' && phase === 'ready' && profiles.length > 1 &&
-    html`<${Choice} label="Profile" value=${profile} onChange=${setProfile} options=${profiles.map((one) => [one === 'default' ? '' : one, `Profile: ${one}`])} />`}
-    <div class="batch checks" tabindex="0" role="region" aria-label="Changes">
-      ${guests.map((guest) => html`<${Notice} key=${guest.vmid} kind=${steps[guest.vmid]?.kind}>
-        <span><${Name} vm=${guest} /></span> <span class="soft"><${TextWithCommands} text=${steps[guest.vmid]?.text ?? '…'} /></span>
-      <//>`)}
-    </div>
-    <form method="dialog" class="buttons">
-      <p class="soft" role="status">${status[phase]}</p>
-      <button>${phase === 'done' ? 'Close' : phase === 'running' ? 'Stop' : 'Cancel'}</button>
-      ${phase === 'ready' && waiting.length > 0 &&
-      html`<button type="button" class="main" onClick=${run}>${sentence(name)} ${counted(waiting.length, 'guest')}</button>`}
-    </form>
-  <//>`;
+    ${rights && guests.length > 0 && !only && !offers.length && html`<span class="soft">Your permissions allow no change.</span>`}
+    ${buttons}`;
 }

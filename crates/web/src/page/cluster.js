@@ -1,10 +1,12 @@
 // @ts-check
 // The cluster: the figures of the start page for each node and in sum, and all guests.
 
-import {html, useMemo} from './preact.js';
+import {html} from './preact.js';
+import {Attention} from './attention.js';
 import {Loading} from './controls.js';
-import {counted, guestsOf, useApi, useOverviewRound} from './data.js';
-import {Gain, figures, mib, typicalSize} from './gain.js';
+import {counted, useApi, useCluster, useRound} from './data.js';
+import {Failover} from './failover.js';
+import {Gain, figures, mib} from './gain.js';
 import {Guests} from './guests.js';
 import {Failure, Notice, TextWithCommands, sentence} from './show.js';
 import {Verdicts} from './verdicts.js';
@@ -13,41 +15,47 @@ import {Verdicts} from './verdicts.js';
 
 /** @param {View} view */
 export function Cluster({live, session}) {
-  const round = useOverviewRound();
-  const agents = useApi('cluster', 'cluster', `${round} ${live.news}`);
-  const {data, problem} = useApi('cluster-overview', 'cluster/overview', round);
-  const vms = live.state?.vms;
-  const nodes = useMemo(
-    () => data?.nodes.map((overview) => ({overview, guests: guestsOf(overview, overview.node === session.node ? vms : undefined)})),
-    [data, vms],
-  );
-  const everyGuest = nodes?.flatMap(({guests}) => guests);
+  const agents = useApi('cluster', 'cluster', `${useRound(60000)} ${live.news}`);
+  const {cluster, nodes, problem} = useCluster({live, session});
+  // The agent has this answer at once, and renews it more often than the page loads the overviews.
+  const failover = useApi('failover', session.in_cluster ? 'cluster/failover' : undefined, useRound(10000)).data;
+  const guests = nodes?.flatMap((node) => node.guests);
+  const all = agents.data?.nodes ?? [];
+  const sound = all.filter((status) => status.agent && !findingsOf(status, cluster).length);
+  const problems = all.flatMap(({node, agent}) => (agent?.problems ?? []).map((one) => (one.vm ? one : {...one, why: `${node}: ${one.why}`})));
   return html`<div class="summary">
       <section class="card checks attention">
-        <h1>Cluster</h1>
+        <h1>Cluster ${guests && html`<small class="soft">${counted(guests.length, 'guest')}, ${guests.filter(({managed}) => managed).length || 'none'} managed</small>`}</h1>
         <${Failure} problem=${agents.problem} />
-        ${agents.data?.nodes.map((status) => html`<${Agent} key=${status.node} status=${status} all=${data} />`)}
+        ${all.map((status) => !sound.includes(status) && html`<${Agent} key=${status.node} status=${status} all=${cluster} />`)}
+        ${[...Map.groupBy(sound, ({agent}) => agent?.agent)].map(([version, same]) => html`<${Notice} key=${version} kind=${cluster ? 'good' : 'info'}>
+          <strong>${same.map(({node}) => node).join(', ')}</strong> <span class="soft">${same.length > 1 ? 'run' : 'runs'} vm-autoscale ${version}</span>
+        <//>`)}
         ${[...Map.groupBy(agents.data?.vms ?? [], ({attention}) => attention.join('; '))].map(
-          ([cause, guests]) => cause && html`<${Notice} kind="warn" key=${cause}><strong>${guests.map(({vmid}) => vmid).join(', ')}</strong>: ${cause}<//>`,
+          ([cause, some]) => cause && html`<${Notice} kind="warn" key=${cause}><strong>${some.map(({vmid}) => vmid).join(', ')}</strong>: ${cause}<//>`,
         )}
-        ${everyGuest && html`<${Verdicts} guests=${everyGuest} />`}
+        <${Attention} state=${{problems, vms: []}} guests=${guests} isQuiet />
+        ${guests && html`<${Verdicts} guests=${guests} />`}
       </section>
       <section class="card">
         <${Failure} problem=${problem} />
-        ${nodes ? html`<${Gain} nodes=${nodes} />` : !problem && html`<${Loading} what="Asking all nodes" />`}
+        ${nodes ? html`<${Gain} nodes=${nodes} more=${cluster?.more_guests} />` : !problem && html`<${Loading} what="Asking all nodes" />`}
       </section>
     </div>
-    ${nodes && html`<${Nodes} nodes=${nodes} /><${Guests} guests=${everyGuest} live=${live} session=${session} />`}`;
+    ${failover && html`<${Failover} failover=${failover} guests=${guests ?? []} />`}
+    ${nodes && html`<${Guests} guests=${guests} /><${Nodes} nodes=${nodes} more=${cluster?.more_guests} />`}`;
 }
 
+/** @param {Schemas['cluster']['nodes'][number]} status @param {Schemas['cluster-overview']} [all] */
+const findingsOf = ({node, attention}, all) => [...attention, ...(all?.missing ?? []).filter((one) => one.node === node).map(({why}) => `its guests are not listed: ${why}`)];
+
 /** @param {{status: Schemas['cluster']['nodes'][number], all?: Schemas['cluster-overview']}} props */
-function Agent({status: {node, agent, attention}, all}) {
-  const overview = all?.nodes.find((one) => one.node === node);
-  if (!agent && !overview) return html`<${Notice}><span class="soft">${node} has no agent. Its guests are not counted.</span><//>`;
-  const findings = [...attention, ...(all?.missing ?? []).filter((one) => one.node === node).map(({why}) => `not counted: ${why}`)];
-  if (overview?.problems) findings.push(counted(overview.problems, 'problem'));
-  if (overview?.report.totals.starved) findings.push(counted(overview.report.totals.starved, 'starved guest'));
-  return html`<${Notice} kind=${findings.length ? 'warn' : overview ? 'good' : 'info'}>
+function Agent({status, all}) {
+  const {node, agent} = status;
+  const isListed = all?.nodes.some((one) => one.node === node);
+  if (!agent && !isListed) return html`<${Notice}><span class="soft">${node} has no agent. Its guests are not listed.</span><//>`;
+  const findings = findingsOf(status, all);
+  return html`<${Notice} kind=${findings.length ? 'warn' : 'good'}>
     <strong>${node}</strong> ${agent && html`<span class="soft">runs vm-autoscale ${agent.agent}</span>`}
     ${findings.length > 0 && html`<p><${TextWithCommands} text=${sentence(findings.join('; '))} /></p>`}
   <//>`;
@@ -55,14 +63,14 @@ function Agent({status: {node, agent, attention}, all}) {
 
 const HEADINGS = ['Node', 'Guests', 'Managed', 'Physical', 'Configured', 'Given', 'Needed', 'Taken back', 'To free', 'More guests', 'Growths'];
 
-/** @param {{nodes: Node[]}} props */
-function Nodes({nodes}) {
-  const typical = typicalSize(nodes);
+/** @param {{nodes: Node[], more: Schemas['cluster-overview']['more_guests']}} props */
+function Nodes({nodes, more}) {
   const row = (/** @type {string} */ name, /** @type {Node[]} */ some) => {
-    const {physical, configured, given, needed, taken, freeable, more, growths} = figures(some, typical);
+    const {physical, configured, given, needed, taken, freeable, growths} = figures(some);
+    const fit = some === nodes ? more : more?.nodes.find(({node}) => node === name);
     const guests = some.flatMap((node) => node.guests);
     const memory = [physical, configured, given, needed, taken, freeable].map(mib);
-    const cells = [guests.length, guests.filter(({managed}) => managed).length, ...memory, more ?? '–', growths ?? '–'];
+    const cells = [guests.length, guests.filter(({managed}) => managed).length, ...memory, fit?.count ?? '–', growths ?? '–'];
     return html`<tr key=${name}><th scope="row">${name}</th>${cells.map((cell) => html`<td>${cell}</td>`)}</tr>`;
   };
   return html`<section class="card scroll" tabindex="0" aria-label="Nodes">

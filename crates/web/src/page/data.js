@@ -1,12 +1,16 @@
 // @ts-check
 // Typed access to the API, and the list of all guests.
 
-import {useMemo} from './preact.js';
+import {useMemo, useRef} from './preact.js';
 import {useData, useNow} from './live.js';
-/** @import {Guest, Overview, Schemas, View} from './types.js' */
+/** @import {Guest, Overview, Schemas, Session, View} from './types.js' */
 
 /** The interval at which an overview is loaded again, in milliseconds. The agent reads every guest for it. */
 const OVERVIEW_EVERY = 300000;
+/** The same for the cluster. The agents of other nodes do not tell this one when a verdict changes. */
+const CLUSTER_EVERY = 60000;
+/** The shortest interval at which a changed verdict causes a request. */
+const ASSESSED_EVERY = 10000;
 
 /**
  * The data at `path`, which has the schema `_schema`. It is loaded again when `when` changes.
@@ -14,32 +18,73 @@ const OVERVIEW_EVERY = 300000;
  * @param {Name} _schema
  * @param {string | undefined} path
  * @param {unknown} [when]
- * @returns {{data?: Schemas[Name], problem?: Error}}
+ * @returns {{data?: Schemas[Name], problem?: Error & {status?: number}}}
  */
 export const useApi = (_schema, path, when) => useData(path, when);
 
-/** A number that changes when an overview is due. */
-export const useOverviewRound = () => useNow((time) => Math.floor(time / OVERVIEW_EVERY));
+/** A value that changes every `interval` milliseconds while the tab is visible, and after each command. @param {number} interval */
+export function useRound(interval) {
+  const round = useRef(0);
+  const due = useNow((time) => Math.floor(time / interval));
+  if (!document.hidden) round.current = due;
+  return `${round.current} ${commandsDone}`;
+}
 
-/** The last overview. A view shows it while a new one loads. @type {{user: string, overview: Overview} | undefined} */
-let kept;
+/** A value that changes when an overview is due. @param {View['live']} live @param {number} interval */
+function useOverviewRound({state}, interval) {
+  // The agent can assess some guest anew every few seconds, and each overview reads all guests.
+  const assessed = useMemo(() => state?.assessed, [useRound(ASSESSED_EVERY), Boolean(state)]);
+  return `${useRound(interval)} ${assessed}`;
+}
+
+/** The time for which an overview is shown again after its view was left, in milliseconds. Later, its verdicts can be over. */
+const KEPT_FOR = 30000;
+
+/**
+ * The last overviews, each with the time at which a view last had it. A view shows one while a new one loads.
+ * @type {Record<string, {user: string, at: number, data: unknown} | undefined>}
+ */
+const kept = {};
+
+/**
+ * Stores `data` under its schema `name`, and returns it or else the stored one.
+ * @template {'overview' | 'cluster-overview'} Name
+ * @param {Name} name @param {Session} session @param {Schemas[Name]} [data]
+ */
+export function keep(name, {user}, data) {
+  if (data) kept[name] = {user, at: performance.now(), data};
+  const last = kept[name];
+  return /** @type {Schemas[Name] | undefined} */ (last?.user === user && performance.now() - last.at < KEPT_FOR ? last.data : undefined);
+}
 
 /** The overview of this node, and its guests with their latest sizes. @param {View} view */
 export function useOverview({live, session}) {
-  const round = useOverviewRound();
+  const round = useOverviewRound(live, OVERVIEW_EVERY);
   const vms = live.state?.vms;
-  // A new report takes seconds. Meanwhile the page shows the last one that the agent has made.
-  const stored = useApi('overview', kept?.user === session.user || !session.may.has('status') ? undefined : 'overview?report=last');
-  const {data = stored.data, problem} = useApi('overview', 'overview', `${round} ${commandsDone}`);
-  if (data) kept = {user: session.user, overview: data};
-  const overview = kept?.user === session.user ? kept.overview : undefined;
+  // A new report takes seconds. Meanwhile the page shows the one that the agent keeps up to date.
+  const stored = useApi('overview', keep('overview', session) || !session.may.has('status') ? undefined : 'overview?report=last');
+  const {data = stored.data, problem} = useApi('overview', live.state && 'overview', round);
+  const overview = keep('overview', session, data);
   const guests = useMemo(() => overview && guestsOf(overview, vms), [overview, vms]);
   return {overview, guests, problem};
 }
 
+/** The overviews of all nodes that answer, each with its guests. @param {View} view */
+export function useCluster({live, session}) {
+  const {data, problem} = useApi('cluster-overview', live.state && 'cluster/overview', useOverviewRound(live, CLUSTER_EVERY));
+  const others = useApi('cluster-vms', 'cluster/guests', useRound(ASSESSED_EVERY)).data;
+  const cluster = keep('cluster-overview', session, data);
+  const statesOn = (/** @type {string} */ node) => (node === session.node ? live.state?.vms : others?.missing.some((one) => one.node === node) ? undefined : others?.vms);
+  const nodes = useMemo(
+    () => cluster?.nodes.map((overview) => ({overview, guests: guestsOf(overview, statesOn(overview.node))})),
+    [cluster, others, live.state?.vms],
+  );
+  return {cluster, nodes, problem};
+}
+
 let commandsDone = 0;
 
-/** Makes the next rendering load the overview again. */
+/** Makes the next rendering load the overviews again. */
 export function outdateOverview() {
   commandsDone++;
 }
@@ -48,22 +93,37 @@ export function outdateOverview() {
  * Joins the guests of `overview` with the states of the managed ones, which are newer.
  * @param {Overview} overview
  * @param {Schemas['vm'][]} [vms]
- * @returns {Guest[]}
  */
-export function guestsOf({report, last_changes}, vms) {
+function guestsOf({report, last_changes}, vms) {
   const states = new Map(vms?.map((vm) => [vm.vmid, vm]));
   const changes = new Map(last_changes.map((change) => [change.vmid, change]));
   return report.guests.map((need) => {
     const state = states.get(need.vmid);
-    const guest = {...need, state, pending: state?.pending ?? need.pending, managed: vms ? Boolean(state) : need.managed, last: changes.get(need.vmid)};
-    for (const resource of RESOURCES) {
-      const {last, allocation} = state?.[resource] ?? {};
-      if (last?.outcome !== 'applied') continue;
-      guest[resource] = {...need[resource], has: allocation ?? need[resource].has};
-      if (last.read_back_at > (guest.last?.at ?? '')) guest.last = {...last.change, vmid: need.vmid, at: last.read_back_at};
-    }
-    return guest;
+    return guestOf({...need, managed: vms ? Boolean(state) : need.managed, last: changes.get(need.vmid)}, state, report.at);
   });
+}
+
+/**
+ * Joins a guest of the report from the time `at` with its state.
+ * @param {Guest} need @param {Schemas['vm']} [state] @param {string} [at]
+ * @returns {Guest}
+ */
+export function guestOf(need, state, at) {
+  if (!state) return need;
+  const guest = {...need, state, pending: state.pending};
+  for (const resource of RESOURCES) {
+    const {last, allocation} = state[resource];
+    const isStarved = state.starved?.includes(resource);
+    if (isStarved) guest[resource] = {...guest[resource], verdict: 'starved'};
+    if (last?.outcome !== 'applied') continue;
+    guest[resource] = {...guest[resource], has: allocation ?? need[resource].has};
+    if (last.read_back_at > (guest.last?.at ?? '')) guest.last = {...last.change, vmid: need.vmid, at: last.read_back_at};
+    const isServed = need[resource].verdict === 'starved' && !isStarved && at && last.read_back_at > at;
+    if (isServed) guest[resource] = {...guest[resource], verdict: 'fits', advised: null, grow_to: null, signs: []};
+  }
+  if (RESOURCES.some((resource) => guest[resource].verdict === 'starved')) guest.verdict = 'starved';
+  else if (guest.verdict === 'starved') guest.verdict = guest.memory.verdict;
+  return guest;
 }
 
 export const RESOURCES = /** @type {const} */ (['cpu', 'memory']);

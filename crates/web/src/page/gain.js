@@ -2,40 +2,20 @@
 // The gain of one or more nodes: three figures, and their memory in the last week.
 
 import {html, useLayoutEffect, useMemo, useRef, useState} from './preact.js';
+import {day} from './advice.js';
 import {POWERS, colour, enlarged, hours, useScheme} from './chart.js';
 import {amount, clock} from './show.js';
 /** @import {Guest, Overview} from './types.js' */
 /** @typedef {{overview: Overview, guests: Guest[]}} Node */
 
-/** The share of a node's memory that counts as no room for guests, as with the default of `host.max_memory`. */
-const KEPT_FREE = 0.1;
-
 /** @template T @param {T[]} items @param {(item: T) => number | null | undefined} value */
 const sum = (items, value) => items.reduce((all, item) => all + (value(item) ?? 0), 0);
 const running = (/** @type {Node} */ {guests}) => guests.filter((guest) => guest.verdict !== 'stopped');
-/** The memory that would do. A guest with an unknown need keeps its size. */
-const sufficient = (/** @type {Guest} */ {memory}) => memory.size ?? memory.has ?? 0;
 export const mib = (/** @type {number | null | undefined} */ value) => (value === 0 ? '0 GiB' : amount('MiB', value));
 
-/** The memory of a typical guest: the median of the sizes that would do. @param {Node[]} nodes */
-export function typicalSize(nodes) {
+/** The sums of `nodes`. @param {Node[]} nodes */
+export function figures(nodes) {
   const guests = nodes.flatMap(running);
-  const vms = guests.filter(({kind}) => kind === 'qemu');
-  // Many small containers would promise room for hundreds of guests.
-  const sizes = (vms.length ? vms : guests).map(sufficient).sort((a, b) => a - b);
-  return sizes.at(sizes.length >> 1);
-}
-
-/** The sums of `nodes`. @param {Node[]} nodes @param {number | undefined} typical */
-export function figures(nodes, typical) {
-  const guests = nodes.flatMap(running);
-  const fit = (/** @type {Node} */ node) => {
-    const {physical_mib: physical, available_mib: available} = node.overview;
-    if (physical == null || available == null || !typical) return NaN;
-    const room = Math.min(physical - sum(running(node), sufficient), available + node.overview.report.totals.freed_mib);
-    return Math.max(0, Math.floor((room - KEPT_FREE * physical) / typical));
-  };
-  const more = sum(nodes, fit);
   return {
     physical: sum(nodes, ({overview}) => overview.physical_mib) || undefined,
     configured: sum(guests, ({memory}) => memory.configured),
@@ -45,24 +25,31 @@ export function figures(nodes, typical) {
     freeable: sum(guests, (guest) => guest.freed_mib),
     freeableLive: sum(guests, (guest) => guest.freed_live_mib),
     growths: nodes.some(({overview}) => overview.growths == null) ? undefined : sum(nodes, ({overview}) => overview.growths),
-    more: Number.isNaN(more) ? undefined : more,
   };
 }
 
-/** @param {{nodes: Node[]}} props */
-export function Gain({nodes}) {
-  const typical = typicalSize(nodes);
-  const all = figures(nodes, typical);
-  const isEarly = nodes.flatMap(running).some((guest) => guest.freed_mib > 0 && guest.memory.provisional);
-  const basis = isEarly ? 'an estimate from less than a day' : `${all.freeableLive < all.freeable ? mib(all.freeableLive) : 'all'} of it without a restart`;
+/** The remark below the memory that can be freed. @param {Node[]} nodes @param {ReturnType<typeof figures>} all */
+function basis(nodes, {freeable, freeableLive}) {
+  const early = nodes.flatMap(running).filter((guest) => guest.freed_mib > 0 && guest.memory.provisional);
+  const last = early.flatMap(({memory}) => memory.holds_from ?? []).sort().at(-1);
+  if (!freeable) return 'no guest occupies much more than it needs';
+  if (early.length) return `${mib(sum(early, (guest) => guest.freed_mib))} of it is provisional${last ? ` until ${day(last)}` : ''}`;
+  if (!freeableLive) return 'with a power cycle';
+  return `the agent can lend ${freeableLive < freeable ? mib(freeableLive) : 'all'} of it without a restart`;
+}
+
+/** @param {{nodes: Node[], more: Overview['more_guests']}} props */
+export function Gain({nodes, more}) {
+  const all = figures(nodes);
   const tile = (/** @type {unknown} */ figure, /** @type {string} */ what, /** @type {string} */ note) =>
     html`<li><strong>${figure}</strong> ${what}<small class="soft">${note}</small></li>`;
   return html`<h2 class="hidden">Gain</h2>
     <ul class="tiles">
       ${all.taken > 0
-        ? tile(mib(all.taken), 'taken back', `${mib(all.freeable)} more can be freed`)
-        : tile(mib(all.freeable), 'can be freed', basis)}
-      ${all.more != null && tile(all.more, all.more === 1 ? 'more guest fits' : 'more guests fit', `of ${mib(typical)} each, at the sizes that would do`)}
+        ? tile(mib(all.taken), 'taken back', all.freeable ? `${mib(all.freeable)} more can be freed` : 'no more can be freed')
+        : tile(mib(all.freeable), 'can be freed', basis(nodes, all))}
+      ${more && tile(more.count, more.count === 1 ? 'more guest fits' : 'more guests fit',
+        `of ${mib(more.each_mib)} each, ${more.keeps_failover_room ? 'with room kept for a failover' : 'at the sizes that would do'}`)}
       ${all.growths != null && tile(all.growths, all.growths === 1 ? 'growth' : 'growths', 'served a guest in the last 7 days')}
     </ul>
     <${MemoryChart} overviews=${nodes.map(({overview}) => overview)} present=${all} />`;

@@ -8,22 +8,25 @@ import {OfGuest} from './ledger.js';
 import {Limits} from './limits.js';
 import {Older} from './pages.js';
 import {Recommendation} from './recommendations.js';
+import {SizeCard} from './sizecard.js';
 import {Events, Failure, Reading, Time, TextWithCommands, amount, clock, named, place, range, sentence, size, tagged} from './show.js';
 
 /** The time spans that the user can select, in seconds. */
 const SPANS = {hour: 3600, '6 hours': 21600, day: 86400, week: 604800, month: 2678400, year: 31622400};
 
-export function Guest({vmid, query, live, session}) {
-  const vm = live.state?.vms.find((vm) => vm.vmid == vmid);
+export function Guest({vm, guest, query, live}) {
+  const {vmid} = vm;
   const rights = useData(`session?vmid=${vmid}`).data;
   const [last, setLast] = useState(15);
-  const events = useData(vm && `${place(vm)}/events?last=${last}`, live.news);
-  const {data: recommended = []} = useData('recommendations', `${live.news} ${vm?.cpu.recommended} ${vm?.memory.recommended}`);
-  if (!live.state) return html`<p class="soft" role="status">Asking the agent…</p>`;
+  const events = useData(`${place(vm)}/events?last=${last}`, live.news);
   const may = new Set(rights?.may);
-  const own = recommended.filter((one) => one.vm == vmid);
+  const own = ['cpu', 'memory']
+    .filter((of) => vm[of].recommended != null && vm[of].allocation != null)
+    .map((of) => ({vm: vmid, kind: vm.kind, name: vm.name, from: {[of]: vm[of].allocation}, to: {[of]: vm[of].recommended}, why: vm[of].why}));
   return html`<${Back} />
-    <h1><span class="soft">${vmid}</span> ${vm.name}${vm.kind == 'lxc' && html` <span class="tag">container</span>`}</h1>
+    <h1><span class="soft">${vmid}</span> ${vm.name}${vm.kind == 'lxc' && html` <span class="tag">container</span>`}
+      ${guest && html` <span class="verdict ${guest.verdict}">${guest.verdict}</span>`}</h1>
+    ${guest && html`<${SizeCard} guest=${guest} heading=${`${sentence(named(vm))} is managed on ${vm.node}`} only=${['rightsize', 'grow', 'undo']} />`}
     ${own.length > 0 &&
     html`<section class="card"><h2>Recommended changes</h2><ul class="plain">
       ${own.map((one) => html`<${Recommendation} key=${resourceOf(one)} one=${one} may=${may} refresh=${live.refresh} />`)}
@@ -58,7 +61,11 @@ export function Guest({vmid, query, live, session}) {
     </div>`;
 }
 
-export const Back = () => html`<p><a href="#/">← All guests</a></p>`;
+/** The address of the list of guests that was open last, with its filters. */
+let list = '#';
+addEventListener('hashchange', ({oldURL}) => (list = /#\/(cluster)?(\?.*)?$/.exec(oldURL)?.[0] ?? list));
+
+export const Back = () => html`<p><a href=${list}>← All guests</a></p>`;
 
 /** Both resources in the time span of the address: `?span=week`, or `?from=…&to=…` in seconds. */
 export function Timeline({vm, query, news, minute}) {
@@ -154,17 +161,13 @@ function concerns(event, resource) {
   return command == 'hint' ? at_least.some((size) => resource in size) : ['withdraw', 'unlimit'].includes(command) && (!only || only == resource);
 }
 
-/** The reason for the size of the VM, the condition for the next change, and the fixed size that would be enough. */
+/** The reason for the size of the VM, the condition for the next change, and the trend of its need. */
 function Explained({of, trend}) {
   const {acts_when, peaks = []} = of;
-  const fixed = trend?.fixed_size;
   return html`<ul class="explained">
-    <li><strong><${TextWithCommands} text=${sentence(of.why)} />.</strong></li>
-    ${acts_when && html`<li>Acts when: <${TextWithCommands} text=${acts_when} />.</li>`}
+    ${of.why && html`<li><strong><${TextWithCommands} text=${sentence(of.why)} />.</strong></li>`}
+    ${acts_when && html`<li>The agent acts when${' '}<${TextWithCommands} text=${acts_when} />.</li>`}
     ${peaks.map((peak) => html`<li>Usually needs ${tagged(peak.needs)} from ${peak.at}, ${peak.days}.</li>`)}
-    ${fixed?.days >= 1 &&
-    html`<li>Without the agent: ${fixed.at_least ? 'at least ' : ''}${amount(of.unit, fixed.for_99_percent)} would have been
-      ${' '}enough for 99 % of the last ${Math.round(fixed.days)} days, ${size(of.unit, fixed.for_all)} for all of it; the VM had ${size(of.unit, fixed.had)} on average.</li>`}
     ${trend?.reaches_max && html`<li>If its need continues to grow, it reaches the maximum about <${Time} at=${trend.reaches_max} />.</li>`}
   </ul>`;
 }

@@ -2,13 +2,14 @@
 // The table of all guests, with its filters and its selection.
 
 import {html, useLayoutEffect, useRef, useState} from './preact.js';
+import {WouldDo} from './advice.js';
 import {Actions} from './bulk.js';
 import {Choice, SortHeading, useQuery} from './controls.js';
 import {NAMES, RESOURCES, UNITS} from './data.js';
 import {now} from './live.js';
 import {amount, named, sentence, size, span, tagged} from './show.js';
 import {VERDICTS} from './verdicts.js';
-/** @import {FieldEvent, Guest, Resource, View} from './types.js' */
+/** @import {FieldEvent, Guest, Resource} from './types.js' */
 
 const load = (/** @type {Guest['cpu']} */ {peak, has}) => (peak && has ? peak / has : 0);
 const excess = (/** @type {Guest} */ {memory}) => Math.max(0, (memory.has ?? 0) - (memory.size ?? Infinity));
@@ -27,6 +28,7 @@ const ORDERS = {
 /** The label of each filter, and the values that a guest has. @type {Record<string, [string, (guest: Guest) => string[]]>} */
 const FILTERS = {
   verdict: ['Verdict', ({verdict}) => [verdict]],
+  node: ['Node', ({node}) => [node]],
   kind: ['Kind', ({kind}) => [kind === 'lxc' ? 'container' : 'VM']],
   pool: ['Pool', ({pool}) => (pool ? [pool] : [])],
   tag: ['Tag', ({tags}) => tags],
@@ -76,16 +78,16 @@ function Body({rows}) {
   return html`<tbody ref=${body}>${spacer(first)}${rows.slice(first, last)}${spacer(count - last)}</tbody>`;
 }
 
-/** @param {View & {guests: Guest[]}} props */
-export function Guests({guests, live, session}) {
+/** @param {{guests: Guest[]}} props */
+export function Guests({guests}) {
   const [query, setQuery] = useQuery();
   const [picked, setPicked] = useState(/** @type {Set<number>} */ (new Set()));
   const order = query.by && Object.hasOwn(ORDERS, query.by) ? query.by : 'verdict';
+  const isCluster = guests.some(({node}) => node !== guests[0].node);
   const found = matching(guests, query, order);
   // A command never applies to a guest that a filter hides.
-  const own = found.filter(({node}) => node === session.node);
-  const selected = own.filter(({vmid}) => picked.has(vmid));
-  const isAll = own.length > 0 && selected.length === own.length;
+  const selected = found.filter(({vmid}) => picked.has(vmid));
+  const isAll = found.length > 0 && selected.length === found.length;
   const toggle = (/** @type {number} */ vmid) =>
     setPicked((old) => new Set(old.has(vmid) ? [...old].filter((other) => other !== vmid) : [...old, vmid]));
   const onSort = (/** @type {string} */ by) => setQuery({by});
@@ -96,7 +98,7 @@ export function Guests({guests, live, session}) {
       <h2>Guests <span class="count">${found.length < guests.length && `${found.length} of `}${guests.length}</span></h2>
       <input type="search" placeholder="Find a guest" aria-label="Find a guest" value=${query.q ?? ''}
         onInput=${(/** @type {FieldEvent} */ e) => setQuery({q: e.currentTarget.value})} />
-      ${Object.entries(FILTERS).map(([name, [label, of]]) => {
+      ${Object.entries(FILTERS).filter(([name]) => name !== 'node' || isCluster || query.node).map(([name, [label, of]]) => {
         const options = ['', ...new Set(guests.flatMap(of))].sort().map((value) => [value, `${label}: ${value || 'all'}`]);
         return html`<${Choice} ...${{label, options}} value=${query[name]} onChange=${(/** @type {string} */ value) => setQuery({[name]: value})} />`;
       })}
@@ -105,33 +107,34 @@ export function Guests({guests, live, session}) {
     <table class="guests" aria-label="Guests" aria-rowcount=${found.length + 1}>
       <thead><tr aria-rowindex="1">
         <td class="pick"><label><input type="checkbox" checked=${isAll} indeterminate=${!isAll && selected.length > 0}
-          onChange=${() => setPicked(new Set(isAll ? [] : own.map(({vmid}) => vmid)))} /><span class="label"> Select all</span></label></td>
+          onChange=${() => setPicked(new Set(isAll ? [] : found.map(({vmid}) => vmid)))} /><span class="label"> Select all</span></label></td>
         ${heading('vm', 'Guest')}${heading('verdict', 'Verdict')}${heading('cpu', 'CPU: peak of size')}${heading('memory', 'Memory: peak of size')}
-        ${heading('waste', 'To free')}<th scope="col" class="agent">Agent</th>${heading('change', 'Last change')}<th scope="col" class="labels">Pool and tags</th>
+        <th scope="col" class="would-do">Would do</th>${heading('waste', 'To free')}<th scope="col" class="agent">Agent</th>${heading('change', 'Last change')}<th scope="col" class="labels">Pool and tags</th>
       </tr></thead>
       <${Body} rows=${found.map((guest, index) => html`<${Row} key=${`${guest.node} ${guest.vmid}`} guest=${guest} index=${index}
-        isHere=${guest.node === session.node} isPicked=${picked.has(guest.vmid)} toggle=${toggle} />`)} />
+        isCluster=${isCluster} isPicked=${picked.has(guest.vmid)} toggle=${toggle} />`)} />
     </table>
     ${!found.length && html`<p class="soft" role="status">${guests.length ? 'No guest matches.' : 'There is no guest that you may see.'}</p>`}
     <div class=${selected.length ? 'selection' : ''}>
       ${selected.length > 0 && html`<strong role="status">${selected.length} selected</strong>`}
-      <${Actions} guests=${selected} live=${live} onDone=${() => setPicked(new Set())} />
+      <${Actions} guests=${selected} onDone=${() => setPicked(new Set())} />
     </div>
   </section>`;
 }
 
-/** @param {{guest: Guest, index: number, isHere: boolean, isPicked: boolean, toggle: (vmid: number) => void}} props */
-function Row({guest, index, isHere, isPicked, toggle}) {
+/** @param {{guest: Guest, index: number, isCluster: boolean, isPicked: boolean, toggle: (vmid: number) => void}} props */
+function Row({guest, index, isCluster, isPicked, toggle}) {
   const {vmid, name, verdict, last, pool, tags} = guest;
   const title = html`<strong>${vmid}</strong> ${name}`;
   return html`<tr aria-rowindex=${index + 2} class=${isPicked ? 'picked' : ''}>
-    <td class="pick">${isHere && html`<input type="checkbox" aria-label=${`Select ${named(guest)}`} checked=${isPicked} onChange=${() => toggle(vmid)} />`}</td>
+    <td class="pick"><input type="checkbox" aria-label=${`Select ${named(guest)}`} checked=${isPicked} onChange=${() => toggle(vmid)} /></td>
     <th scope="row" title=${name}>
-      ${isHere ? html`<a href=${`#/vm/${vmid}`}>${title}</a>` : html`${title} <span class="soft">on ${guest.node}</span>`}
+      <a href=${`#/vm/${vmid}`}>${title}</a>${isCluster && html` <span class="soft">on ${guest.node}</span>`}
       ${guest.kind === 'lxc' && html` <abbr class="tag" title="container">CT</abbr>`}
     </th>
     <td class="by-verdict"><span class="verdict ${verdict}">${verdict}</span></td>
     ${RESOURCES.map((resource) => html`<td class=${`by-${resource}`}><${Sizes} resource=${resource} need=${guest[resource]} /></td>`)}
+    <td class="would-do"><${WouldDo} guest=${guest} /></td>
     <td class="by-waste">${guest.freed_mib > 0 && amount('MiB', guest.freed_mib)}</td>
     <td class="agent"><${Agent} guest=${guest} /></td>
     <td class="by-change">${last && html`<${Change} ...${last} />`}</td>

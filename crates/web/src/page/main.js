@@ -5,8 +5,9 @@ import {useLive, useNow, useSession} from './live.js';
 import {Pause, Paused} from './actions.js';
 import {Failure, Notice, clock, span} from './show.js';
 import {Overview} from './overview.js';
-import {Guest} from './guest.js';
-import {Unmanaged} from './unmanaged.js';
+import {AnyGuest} from './anyguest.js';
+import {Batches} from './batch.js';
+import {outdateOverview} from './data.js';
 import {Cluster} from './cluster.js';
 import {History} from './events.js';
 import {Doctor} from './pages.js';
@@ -31,7 +32,7 @@ function useAddress() {
   const read = () => {
     const [path, query] = location.hash.slice(2).split('?');
     const [view, id] = path.split('/');
-    return {view, id, query: new URLSearchParams(query)};
+    return {view, id, isHome: !location.hash, query: new URLSearchParams(query)};
   };
   const [address, setAddress] = useState(read);
   useEffect(() => {
@@ -51,10 +52,17 @@ function App() {
     ...state,
     refresh: (outcome) => {
       setOutcome(outcome);
+      outdateOverview();
       refresh();
     },
   };
+  const isCluster = session?.in_cluster && session.may.has('cluster status');
   const address = useAddress();
+  // Without a view in its address, a cluster opens on the cluster's view.
+  if (isCluster && address.isHome) {
+    if (!location.hash) history.replaceState(null, '', '#/cluster');
+    address.view = 'cluster';
+  }
   const main = useRef();
   const place = `${address.view}/${address.id}`;
   const title = address.view == 'vm' ? `VM ${address.id}` : VIEWS[address.view]?.[0];
@@ -79,9 +87,8 @@ function App() {
     return html`<main>${problem ? html`<${Failure} problem=${problem} />` : html`<p class="soft" role="status">Asking Proxmox VE…</p>`}</main>`;
   }
   const View = VIEWS[address.view]?.[1] ?? Overview;
-  const OneGuest = !live.state || live.state.vms.some((vm) => vm.vmid == address.id) ? Guest : Unmanaged;
   return html`<a class="skip" href="#main" onClick=${(e) => (e.preventDefault(), main.current.focus())}>To the content</a>
-    <${Header} session=${session} live=${live} view=${address.view} />
+    <${Header} session=${session} live=${live} view=${address.view} isCluster=${isCluster} />
     <main id="main" tabindex="-1" ref=${main}>
       <div class="outcome" aria-live="polite">
         ${outcome &&
@@ -93,22 +100,24 @@ function App() {
       <${Age} live=${live} />
       ${live.state?.pause && html`<${Paused} session=${session} pause=${live.state.pause} after=${live.refresh} />`}
       ${address.view == 'vm'
-        ? html`<${OneGuest} key=${address.id} vmid=${address.id} query=${address.query} live=${live} session=${session} />`
+        ? html`<${AnyGuest} key=${address.id} vmid=${address.id} query=${address.query} live=${live} session=${session} />`
         : html`<${View} live=${live} session=${session} />`}
+      <${Batches} live=${live} />
     </main>`;
 }
 
-function Header({session, live, view}) {
+function Header({session, live, view, isCluster}) {
   const now = useNow();
   const age = live.at && now - Date.parse(live.at);
   const isSilent = isDown(live.problem) || age > live.patience;
+  const views = Object.entries(isCluster ? {cluster: VIEWS.cluster, ...VIEWS, '': ['Node']} : VIEWS);
   return html`<header>
-    <a class="brand" href="#/"><img src="icon.svg" alt="" width="24" height="24" /> vm-autoscale</a>
+    <a class="brand" href="#"><img src="icon.svg" alt="" width="24" height="24" /> vm-autoscale</a>
     <nav aria-label="Views">
-      ${Object.entries(VIEWS).map(
+      ${views.map(
         ([name, [label]]) =>
           (name == '' || session.may.has(name == 'cluster' ? 'cluster status' : 'status')) &&
-          html`<a key=${name} href=${`#/${name}`} aria-current=${name == view || (name == '' && view == 'vm') ? 'page' : null}>${label}</a>`,
+          html`<a key=${name} href=${`#/${name}`} aria-current=${name == view || (view == 'vm' && name == views[0][0]) ? 'page' : null}>${label}</a>`,
       )}
     </nav>
     <div class="who">

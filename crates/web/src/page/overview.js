@@ -27,9 +27,9 @@ export function Overview({live, session}) {
       </section>
       <section class="card">
         <${Failure} problem=${problem} />
-        ${overview ? html`<${Gain} nodes=${[{overview, guests}]} />` : !problem && html`<${Loading} what="Measuring all guests" />`}
+        ${overview ? html`<${Gain} nodes=${[{overview, guests}]} more=${overview.more_guests} />` : !problem && html`<${Loading} what="Measuring all guests" />`}
       </section>
     </div>
-    ${guests && html`<${Guests} guests=${guests} live=${live} session=${session} />`}
+    ${guests && html`<${Guests} guests=${guests} />`}
     ${overview?.report.notes.map((note) => html`<p class="soft" key=${note}>${note}</p>`)}`;
 }

@@ -8,8 +8,8 @@ export type Need = Schemas['report']['guests'][number];
 export type Resource = Schemas['resource'];
 export type Recommended = Schemas['recommendations'][number];
 
-/** A guest of the report. `state` is the agent's latest decision about a managed one. */
-export type Guest = Need & {state?: Schemas['vm']; last?: Overview['last_changes'][number]};
+/** A guest of the report. `state` is the agent's latest decision about a managed one, and `may` has the user's permitted actions. */
+export type Guest = Need & {state?: Schemas['vm']; last?: Overview['last_changes'][number]; may?: string[]};
 
 /** The result of `useSession`. */
 export type Session = Omit<Schemas['session'], 'may'> & {may: Set<string>};

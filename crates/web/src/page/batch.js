@@ -1,0 +1,140 @@
+// @ts-check
+// The dialog of an action on one or more guests: first a preview, then one command after the other, then an undo.
+
+import {html, useEffect, useLayoutEffect, useRef, useState} from './preact.js';
+import {Dialog} from './actions.js';
+import {counted} from './data.js';
+import {ask} from './live.js';
+import {Name, Notice, TextWithCommands, place, sentence} from './show.js';
+/** @import {Guest, Live} from './types.js' */
+/**
+ * The state of one guest. `run` exists if the preview has found something to do, and `undo` if that was done.
+ * @typedef {{kind: 'info' | 'good' | 'warn' | 'bad', text: string, note?: string, run?: () => Promise<Step>, undo?: () => Promise<Step>}} Step
+ */
+/** The values of the dialog's fields. @typedef {Record<string, string | undefined>} Input */
+/** @typedef {{input: Input, set: (changed: Input) => void}} Fields */
+/**
+ * @typedef {object} Action
+ * @property {(count?: number) => string} button The label for the guests of a selection, or without `count` for one guest.
+ * @property {(guests: string) => string} title The heading for `3 guests`.
+ * @property {string} effect
+ * @property {(guest: Guest) => boolean} suits Whether the action applies to the guest, and the user may take it.
+ * @property {(guest: Guest) => boolean} [isLeftOut] Whether the preview gives a reason for a guest that it does not suit.
+ * @property {(guest: Guest, input: Input) => Step | Promise<Step>} preview
+ * @property {(props: Fields & {guests: Guest[], live: Live}) => unknown} [Options] The fields for all guests.
+ * @property {(props: Fields & {guest: Guest}) => unknown} [GuestOptions] The fields of each guest.
+ */
+/** @typedef {{action: Action, guests: Guest[], onDone?: () => void}} Order */
+
+/** The shortest time between two commands, in milliseconds. The server accepts two each second. */
+const PACE = 650;
+/** The pause in typing after which the preview is renewed, in milliseconds. */
+const TYPING = 400;
+let lastCommandAt = -PACE;
+
+/** @param {Guest} guest @param {string} command */
+export async function send(guest, command, body = {}, method = 'POST') {
+  lastCommandAt = Math.max(lastCommandAt + PACE, performance.now());
+  await new Promise((done) => setTimeout(done, lastCommandAt - performance.now()));
+  return ask(`${place(guest)}/${command}`, method, body);
+}
+
+const failed = (/** @type {Error} */ {message}) => /** @type {Step} */ ({kind: 'bad', text: sentence(message)});
+
+/** @param {{step?: Step}} props */
+const Text = ({step}) => html`<p><${TextWithCommands} text=${step?.text ?? '…'} /></p>
+  ${step?.note && html`<p class="soft"><${TextWithCommands} text=${step.note} /></p>`}`;
+
+/** @type {((order: Order) => void) | undefined} */
+let show;
+
+/** Opens the dialog. @param {Order} order */
+export const openBatch = (order) => show?.(order);
+
+/** The place of the dialog. It is outside of the views, because an action can remove its own button. @param {{live: Live}} props */
+export function Batches({live}) {
+  const [order, setOrder] = useState(/** @type {Order | undefined} */ (undefined));
+  useLayoutEffect(() => void (show = setOrder), []);
+  const onChange = () => {
+    live.refresh();
+    order?.onDone?.();
+  };
+  return order && html`<${Batch} ...${order} live=${live} onChange=${onChange} onClose=${() => setOrder(undefined)} />`;
+}
+
+/**
+ * One failure does not stop the other guests; closing the dialog does.
+ * @param {Order & {live: Live, onChange: () => void, onClose: () => void}} props
+ */
+function Batch({action, guests, live, onChange, onClose}) {
+  const [steps, setSteps] = useState(/** @type {Record<number, (Step & {basis?: string}) | undefined>} */ ({}));
+  const [inputs, setInputs] = useState(/** @type {Record<string, Input | undefined>} */ ({}));
+  const [phase, setPhase] = useState(/** @type {'preview' | 'running' | 'done' | 'undoing' | 'undone'} */ ('preview'));
+  const isOpen = useRef(true);
+  useEffect(() => () => (isOpen.current = false), []);
+  const fields = (/** @type {string | number} */ key) => ({
+    input: inputs[key] ?? {},
+    set: (/** @type {Input} */ changed) => setInputs((old) => ({...old, [key]: {...old[key], ...changed}})),
+  });
+  const inputOf = (/** @type {Guest} */ {vmid}) => ({...inputs.all, ...inputs[vmid]});
+  // A command is sent only with the values that its preview had.
+  const unchecked = phase === 'preview' ? guests.filter((guest) => steps[guest.vmid]?.basis !== JSON.stringify(inputOf(guest))) : [];
+  useEffect(() => {
+    let isWanted = true;
+    const check = async () => {
+      for (const guest of unchecked) {
+        const result = action.preview(guest, inputOf(guest));
+        const step = result instanceof Promise ? await result.catch(failed) : result;
+        if (!isWanted) return;
+        setSteps((old) => ({...old, [guest.vmid]: {...step, basis: JSON.stringify(inputOf(guest))}}));
+      }
+    };
+    const timer = setTimeout(check, Object.keys(inputs).length ? TYPING : 0);
+    return () => {
+      isWanted = false;
+      clearTimeout(timer);
+    };
+  }, [inputs]);
+
+  const having = (/** @type {'run' | 'undo'} */ work) => guests.filter(({vmid}) => steps[vmid]?.[work]);
+  const carryOut = async (/** @type {'run' | 'undo'} */ work) => {
+    setPhase(work === 'run' ? 'running' : 'undoing');
+    for (const {vmid} of having(work)) {
+      if (!isOpen.current) break;
+      const step = await steps[vmid]?.[work]?.().catch(failed);
+      setSteps((old) => ({...old, [vmid]: step}));
+    }
+    setPhase(work === 'run' ? 'done' : 'undone');
+    onChange();
+  };
+  const count = (/** @type {string[]} */ ...kinds) => Object.values(steps).filter((step) => step && kinds.includes(step.kind)).length;
+  const toCheck = count('warn', 'bad') ? `, ${count('warn', 'bad')} to check` : '';
+  const status = {
+    preview: unchecked.length ? `Checked ${guests.length - unchecked.length} of ${guests.length}…` : 'Nothing has changed yet.',
+    running: `${having('run').length} to go…`,
+    done: `Finished: ${count('good')} done${toCheck}.`,
+    undoing: `${having('undo').length} to go…`,
+    undone: `Finished: ${count('good')} undone${toCheck}.`,
+  };
+  const {Options, GuestOptions} = action;
+  return html`<${Dialog} title=${action.title(counted(guests.filter(action.suits).length, 'guest'))} onClose=${onClose}>
+    <p><${TextWithCommands} text=${action.effect} /></p>
+    ${Options && phase === 'preview' && html`<${Options} ...${{guests, live, ...fields('all')}} />`}
+    <div class="batch checks" tabindex="0" role="region" aria-label="Changes">
+      ${guests.map((guest) => html`<${Notice} key=${guest.vmid} kind=${steps[guest.vmid]?.kind}>
+        <span class="name"><${Name} vm=${guest} /></span>
+        <div>
+          ${GuestOptions && phase === 'preview' && html`<${GuestOptions} ...${{guest, ...fields(guest.vmid)}} />`}
+          <${Text} step=${unchecked.includes(guest) ? undefined : steps[guest.vmid]} />
+        </div>
+      <//>`)}
+    </div>
+    <form method="dialog" class="buttons">
+      <p class="soft" role="status">${status[phase]}</p>
+      ${phase === 'done' && having('undo').length > 0 && html`<button type="button" onClick=${() => carryOut('undo')}>Undo</button>`}
+      <button>${{preview: 'Cancel', running: 'Stop', undoing: 'Stop', done: 'Close', undone: 'Close'}[phase]}</button>
+      ${phase === 'preview' && !unchecked.length && having('run').length > 0 &&
+      html`<button type="button" class="main" onClick=${() => carryOut('run')}>${action.title(counted(having('run').length, 'guest'))}</button>`}
+    </form>
+  <//>`;
+}

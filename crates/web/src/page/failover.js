@@ -1,0 +1,49 @@
+// @ts-check
+// "Can I lose a node?": one line for each node, and the actions that close a gap.
+
+import {html} from './preact.js';
+import {Actions} from './bulk.js';
+import {counted} from './data.js';
+import {mib} from './gain.js';
+import {Notice} from './show.js';
+/** @import {Guest, Schemas} from './types.js' */
+/** @typedef {Schemas['failover']} Answer */
+/** @typedef {Answer['nodes'][number]['ha']} Takeover */
+
+/** @param {{takeover: Takeover}} props */
+function Cell({takeover: {answer, text, guests, memory_mib: memory}}) {
+  const [, words, reason] = /^([^:]*):? ?(.*)/.exec(text) ?? [];
+  return html`<td><span class="verdict ${answer}">${words}</span> ${reason} <span class="soft">${counted(guests, 'guest')}, ${mib(memory)}</span></td>`;
+}
+
+/** @param {{failover: Answer, guests: Guest[]}} props */
+export function Failover({failover: {nodes, ha_guests: ha, summary, notes}, guests}) {
+  const main = nodes.map((loss) => (ha ? loss.ha : loss.all));
+  const gaps = main.filter(({answer}) => answer === 'no');
+  // The HA guests come first, as in the commands that `report --cluster` prints.
+  const advised = gaps.length ? gaps : nodes.map(({all}) => all);
+  const among = (/** @type {'opt_in' | 'make_smaller'} */ key) => guests.filter(({vmid}) => advised.some((takeover) => takeover[key].includes(vmid)));
+  const remains = Math.max(0, ...advised.map((takeover) => takeover.still_lacks_mib));
+  const [optIn, smaller] = [among('opt_in'), among('make_smaller')];
+  const remedy = (/** @type {Guest[]} */ some, /** @type {string} */ text, /** @type {string} */ action) =>
+    some.length > 0 && html`<div class="remedy">${text} <${Actions} guests=${some} only=${[action]} isInline /></div>`;
+  const goal = remains ? `To narrow the gap to ${mib(remains)}` : 'To close the gap';
+  return html`<section class="card checks failover">
+    <h2>Can I lose a node?</h2>
+    <${Notice} kind=${gaps.length ? 'warn' : 'good'}>
+      <strong>${summary}</strong>
+      ${remedy(optIn, `${goal}, let ${counted(optIn.length, 'VM')} give way.`, 'manage')}
+      ${remedy(smaller, `${optIn.length ? 'Also' : `${goal},`} give ${counted(smaller.length, 'guest')} the size that would do.`, 'rightsize')}
+    <//>
+    <table class="numbers">
+      <thead><tr><th scope="col">Without</th>${ha > 0 && html`<th scope="col">Its HA guests fit</th>`}<th scope="col">All its guests fit</th></tr></thead>
+      <tbody>
+        ${nodes.map((loss) => html`<tr key=${loss.node}>
+          <th scope="row"><strong>${loss.node}</strong>${!loss.online && html` <span class="tag">offline</span>`}</th>
+          ${ha > 0 && html`<${Cell} takeover=${loss.ha} />`}<${Cell} takeover=${loss.all} />
+        </tr>`)}
+      </tbody>
+    </table>
+    <p class="soft"><small>${notes.join(' ')}</small></p>
+  </section>`;
+}

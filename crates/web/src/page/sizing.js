@@ -1,0 +1,162 @@
+// @ts-check
+// The two actions on a verdict, "Set this size" and "Let it grow", and their undo.
+
+import {html} from './preact.js';
+import {days, noAdvice} from './advice.js';
+import {send} from './batch.js';
+import {NAMES, RESOURCES, UNITS} from './data.js';
+import {amount, sentence} from './show.js';
+/** @import {Action, Input, Step} from './batch.js' */
+/** @import {FieldEvent, Guest, Resource, Schemas} from './types.js' */
+
+const sentences = (/** @type {unknown[]} */ ...all) => all.filter(Boolean).map((one) => sentence(one).replace(/\.?$/, '.')).join(' ');
+
+/** The resources for which `has` is true and which the user may change. @param {Guest} guest @param {(resource: Resource) => unknown} has */
+const permitted = (guest, has) => RESOURCES.filter((resource) => has(resource) && guest.may?.includes(`rightsize ${resource}`));
+const advised = (/** @type {Guest} */ guest) => permitted(guest, (resource) => guest[resource].advised);
+const resized = (/** @type {Guest} */ guest) => permitted(guest, (resource) => guest.rightsized?.[resource]);
+
+/**
+ * Sends a request of `rightsize`, and describes its answer.
+ * @param {Guest} guest @param {'POST' | 'DELETE'} method @param {object} body
+ */
+async function resize(guest, method, body) {
+  /** @type {Schemas['sizes-set']} */
+  const answer = await send(guest, 'rightsize', body, method);
+  const changed = RESOURCES.filter((resource) => answer[resource]);
+  const changes = changed.map((resource) => {
+    const {from, to, staged} = answer[resource] ?? {};
+    return `${NAMES[resource]} ${amount(UNITS[resource], from)} → ${amount(UNITS[resource], to)} ${staged ? 'at the next power cycle' : 'now'}`;
+  });
+  const remarks = [...answer.left_out.map(({resource, why}) => `${NAMES[resource]} left out: ${why}`), ...answer.warnings];
+  /** @type {Step} */
+  const step = {kind: remarks.length ? 'warn' : answer.done ? 'good' : 'info', text: sentences(...changes, ...remarks) || 'Nothing to change.'};
+  return {changed, step};
+}
+
+/** @param {Guest} guest @param {Resource[]} resources */
+const restore = (guest, resources, dry_run = false) => resize(guest, 'DELETE', {dry_run, resource: resources.length === 1 ? resources[0] : undefined});
+
+/** @type {Action} */
+export const SET_SIZE = {
+  button: (count) => (count ? `Set ${count === 1 ? '1 size' : `${count} sizes`}` : 'Set this size'),
+  title: (guests) => `Set the size of ${guests}`,
+  effect: 'Each guest gets the size that would do as its own, whether it is managed or not. No guest is restarted, and none loses memory that it uses.',
+  suits: (guest) => advised(guest).length > 0,
+  isLeftOut: (guest) => RESOURCES.some((resource) => noAdvice(guest, resource)),
+  async preview(guest) {
+    const reasons = RESOURCES.map((resource) => noAdvice(guest, resource));
+    const sizes = Object.fromEntries(advised(guest).map((resource) => [resource, guest[resource].advised]));
+    if (!advised(guest).length) return {kind: 'info', text: `Left out. ${sentences(...reasons)}`};
+    const {changed, step} = await resize(guest, 'POST', {...sizes, dry_run: true});
+    if (!changed.length) return step;
+    const peaks = changed.map((resource) => `${amount(UNITS[resource], guest[resource].peak)} in ${days(guest[resource].days)}`);
+    const frees = changed.includes('memory') && guest.freed_mib > 0 && `frees ${amount('MiB', guest.freed_mib)}`;
+    const run = async () => {
+      const done = await resize(guest, 'POST', Object.fromEntries(changed.map((resource) => [resource, sizes[resource]])));
+      return {...done.step, undo: done.changed.length ? async () => (await restore(guest, done.changed)).step : undefined};
+    };
+    return {...step, note: sentences(frees, `peak: ${peaks.join(', ')}`, ...reasons), run};
+  },
+};
+
+/** @type {Action} */
+export const UNDO_SIZE = {
+  button: (count) => (count ? `Undo ${count === 1 ? '1 size' : `${count} sizes`}` : 'Undo the size'),
+  title: (guests) => `Undo the size of ${guests}`,
+  effect: 'Each guest gets the size back that it had before "Set this size" or `vm-autoscale rightsize`. No guest is restarted.',
+  suits: (guest) => resized(guest).length > 0,
+  async preview(guest) {
+    const {changed, step} = await restore(guest, resized(guest), true);
+    return {...step, run: changed.length ? async () => (await restore(guest, changed)).step : undefined};
+  },
+};
+
+/** The unit of each field, its size in the unit of the API, and the factor for a guest for which the report proposes no maximum. */
+const FIELDS = {cpu: {unit: 'cores', size: 1, factor: 2}, memory: {unit: 'GiB', size: 1024, factor: 1.5}};
+
+/** The text in the field for a maximum. An empty one keeps the present maximum. @param {Guest} guest @param {Resource} resource @param {Input} input */
+function maximum(guest, resource, input) {
+  const {size, factor} = FIELDS[resource];
+  const proposed = isTight(guest) ? guest[resource].grow_to : (guest[resource].configured ?? 0) * factor;
+  return input[resource] ?? (proposed ? String(proposed / size) : '');
+}
+
+/** Whether the report proposes a higher maximum. @param {Guest} guest */
+export const isTight = (guest) => RESOURCES.some((resource) => guest[resource].grow_to);
+
+/** What the guest can reach now, and after a power cycle. @param {Schemas['manage']} answer */
+function reach({reach: all}) {
+  const ranges = RESOURCES.map((resource) => {
+    if (!all?.[resource]) return '';
+    const {size, now, prepared} = all[resource];
+    const show = (/** @type {number} */ value) => amount(UNITS[resource], value);
+    const live = now ?? size;
+    const steps = [live > size && `to ${show(live)} now`, prepared > live && `to ${show(prepared)} after a power cycle`].filter(Boolean);
+    return `${NAMES[resource]} ${steps.length ? 'can' : 'cannot'} grow from ${show(size)} ${steps.join(', and ')}`.trim();
+  });
+  return sentences(...ranges);
+}
+
+/** Takes back what `prepare` has changed, and says so. @param {Guest} guest */
+export async function unprepare(guest) {
+  /** @type {Schemas['prepare']} */
+  const {undone, warnings} = await send(guest, 'prepare', {undo: true});
+  const {restored = [], kept = []} = undone ?? {};
+  return {restored, remarks: [...(kept.length ? [`changed by somebody else, and kept: ${kept.join(', ')}`] : []), ...warnings]};
+}
+
+/** Stops managing the guest. @param {Guest} guest @param {Awaited<ReturnType<typeof unprepare>>} [unprepared] @returns {Promise<Step>} */
+export async function release(guest, {restored, remarks} = {restored: [], remarks: []}) {
+  /** @type {Schemas['released'] | {waits: string}} */
+  const done = await send(guest, 'release');
+  const all = [...remarks, ...('waits' in done ? [`the release waits: ${done.waits}`] : done.attention)];
+  return {kind: all.length ? 'warn' : 'good', text: sentences(!('waits' in done) && 'released', restored.length && `restored: ${restored.join(', ')}`, ...all)};
+}
+
+/** Undoes `done`, the answer to a request with the limits `limits`. @param {Guest} guest @param {Schemas['manage']} done @param {object} limits @returns {Promise<Step>} */
+async function undoGrowth(guest, {command, preparation, earlier_limits: earlier}, limits) {
+  const unprepared = preparation?.done ? await unprepare(guest) : undefined;
+  if (command) return release(guest, unprepared);
+  await send(guest, 'manage', Object.fromEntries(RESOURCES.filter((resource) => resource in limits).map((resource) => [resource, earlier?.[resource] ?? {}])));
+  return {kind: unprepared?.remarks.length ? 'warn' : 'good', text: sentences('has its earlier maximum again', ...(unprepared?.remarks ?? []))};
+}
+
+/** @type {Action} */
+export const GROW = {
+  button: (count) => (count ? `Let ${count} grow` : 'Let it grow'),
+  title: (guests) => `Let ${guests} grow`,
+  effect: 'The agent manages each guest, and gives it more when it is short, up to the maximum. A VM gets the settings that this needs. No guest is restarted.',
+  suits: ({may}) => Boolean(may?.includes('grow')),
+  GuestOptions: ({guest, input, set}) => html`<div class="maximum">
+    Maximum
+    ${RESOURCES.map((resource) => html`<label>
+      <input type="number" min="0" step=${resource === 'cpu' ? 1 : 'any'} placeholder="as is" value=${maximum(guest, resource, input)}
+        aria-label=${`Maximum of ${guest.vmid}, in ${FIELDS[resource].unit}`} onInput=${(/** @type {FieldEvent} */ e) => set({[resource]: e.currentTarget.value})} />
+      ${FIELDS[resource].unit}
+    </label>`)}
+  </div>`,
+  async preview(guest, input) {
+    const named = RESOURCES.filter((resource) => maximum(guest, resource, input) !== '');
+    const limitsWith = (/** @type {Schemas['manage']['earlier_limits']} */ earlier) =>
+      Object.fromEntries(named.map((resource) => {
+        const max = Math.ceil(Number(maximum(guest, resource, input)) * FIELDS[resource].size);
+        return [resource, {min: earlier?.[resource]?.min ?? undefined, max}];
+      }));
+    /** @type {Schemas['manage']} */
+    const plan = await send(guest, 'manage', {...limitsWith({}), prepare: true, dry_run: true});
+    if (!named.some((resource) => plan.reach?.[resource])) return {kind: 'warn', text: 'Enter a maximum above the size of the guest.'};
+    // A limit replaces both ends of the earlier one.
+    const limits = limitsWith(plan.earlier_limits);
+    /** @returns {Promise<Step>} */
+    const run = async () => {
+      /** @type {Schemas['manage']} */
+      const done = await send(guest, 'manage', {...limits, prepare: true});
+      const warnings = done.preparation?.warnings ?? [];
+      return {kind: warnings.length ? 'warn' : 'good', text: `${reach(done)} ${sentences(...warnings)}`, undo: () => undoGrowth(guest, done, limits)};
+    };
+    const {command, costs = [], warnings = []} = plan.preparation ?? {};
+    const remarks = sentences(...(plan.reach?.not_advised ?? []), ...costs, ...warnings);
+    return {kind: 'info', text: reach(plan), note: `${command ? `\`${command}\` ` : ''}${remarks}`, run};
+  },
+};
