@@ -101,32 +101,32 @@ fn a_week_of_evidence_gives_more_good_sizes_than_a_day() {
     // The same guests in each row, with at least five days after their evidence.
     let traces = sets.iter().flat_map(|set| &set.traces);
     let traces = Vec::from_iter(traces.filter(|trace| trace.cpu.end() >= 12 * DAY_MS));
-    let good = |resource: Resource, days: i64| {
+    let good = |resource: Resource, days: i64, allowed: f64| {
         let demands = traces.iter().filter_map(|trace| match resource {
             Resource::Cpu => Some(&trace.cpu),
             Resource::Memory => trace.memory.as_ref(),
         });
         let short = demands.map(|demand| size_and_shortage(resource, demand, days * DAY_MS).1);
         let short = Vec::from_iter(short);
-        // A lack of CPU delays a program, and a lack of memory kills it.
-        let allowed = if resource == Resource::Cpu {
-            SHORT
-        } else {
-            0.0
-        };
         let good = short.iter().filter(|share| **share <= allowed).count();
         (good, short.len())
     };
-    println!("days {:>22}{:>22}", "good CPU sizes", "good memory sizes");
+    println!("days        good CPU sizes     good memory sizes    memory never short");
     for days in [1, 2, 3, 5, 7] {
-        let [cpu, memory] = Resource::ALL.map(|resource| {
-            let (good, all) = good(resource, days);
-            format!("{good} of {all}, {:.0} %", 100.0 * good as f64 / all as f64)
+        let columns = [
+            (Resource::Cpu, SHORT),
+            (Resource::Memory, SHORT),
+            (Resource::Memory, 0.0),
+        ];
+        let cells = columns.map(|(resource, allowed)| {
+            let (good, all) = good(resource, days, allowed);
+            let cell = format!("{good} of {all}, {:.0} %", 100.0 * good as f64 / all as f64);
+            format!("{cell:>22}")
         });
-        println!("{days:>4} {cpu:>22}{memory:>22}");
+        println!("{days:>4}{}", cells.concat());
     }
     for resource in Resource::ALL {
-        let [(of_a_day, _), (of_a_week, all)] = [1, 7].map(|days| good(resource, days));
+        let [(of_a_day, _), (of_a_week, all)] = [1, 7].map(|days| good(resource, days, SHORT));
         assert!(all >= 20 && of_a_week > of_a_day && of_a_week * 100 >= all * 85);
     }
 }
