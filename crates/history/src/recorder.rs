@@ -185,6 +185,7 @@ impl Recorder {
     }
 
     /// Records the `signs` of a guest that the decisions do not measure, and that has the memory `has` at `now`.
+    /// The next decision hands them to the thread.
     pub fn record_memory_signs(
         &mut self,
         guest: &Guest,
@@ -194,7 +195,6 @@ impl Recorder {
     ) {
         let of = (guest.vmid, Resource::Memory);
         (self.episodes).note(of, || guest.clone(), has.as_f64(), signs, now);
-        self.send_signs(now);
     }
 
     /// The signs of shortage that last for `resource` of `vm`.

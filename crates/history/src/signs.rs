@@ -22,6 +22,8 @@ const KEPT_DAYS: i64 = 400;
 const UNREAD: Duration = Duration::from_secs(150);
 /// The time after which the row of a lasting sign is written again.
 const RENEW: Duration = Duration::from_secs(55);
+/// The time after a shrink in which the statistics of a guest can still show the reclaim that it caused.
+const AFTER_SHRINK: Duration = Duration::from_secs(10);
 
 /// The time without the sign after which it has ended, unless the guest grows before.
 fn calm(kind: SignKind) -> Duration {
@@ -51,7 +53,19 @@ pub(super) struct Episode {
 
 /// The shortages that last.
 #[derive(Debug, Default)]
-pub(super) struct Episodes(BTreeMap<Key, Episode>);
+pub(super) struct Episodes {
+    open: BTreeMap<Key, Episode>,
+    memory: BTreeMap<VmId, LastSize>,
+}
+
+/// The memory of a guest at its last reading.
+#[derive(Debug, Clone, Copy)]
+struct LastSize {
+    at: Moment,
+    size: f64,
+    /// The last reading at which the memory had become smaller.
+    shrunk: Option<Moment>,
+}
 
 impl Episodes {
     /// Adds a reading at `now`, in which `resource` of `vm` had `size` and showed `signs`.
@@ -68,8 +82,13 @@ impl Episodes {
                 open.ends = open.ends.min(now);
             }
         }
+        // A guest drops page cache when it shrinks. That alone is no shortage.
+        let shrinks = resource == Resource::Memory && self.follow_memory(vm, size, now);
+        if shrinks && signs == [SignKind::Pressure] {
+            return;
+        }
         for kind in signs {
-            let before = self.0.get(&(vm, resource, *kind));
+            let before = self.open.get(&(vm, resource, *kind));
             let episode = Episode {
                 guest: guest(),
                 seen: now,
@@ -78,8 +97,19 @@ impl Episodes {
                 largest: before.map_or(size, |it| it.largest.max(size)),
                 written: before.and_then(|it| it.written.filter(|_| size <= it.largest)),
             };
-            self.0.insert((vm, resource, *kind), episode);
+            self.open.insert((vm, resource, *kind), episode);
         }
+    }
+
+    /// Notes that `vm` has the memory `size` at `now`. Returns whether it has just shrunk.
+    fn follow_memory(&mut self, vm: VmId, size: f64, now: Moment) -> bool {
+        let shrunk = self.memory.get(&vm).and_then(|last| {
+            let is_smaller = size < last.size * 0.99;
+            is_smaller.then_some(now).or(last.shrunk)
+        });
+        let at = now;
+        self.memory.insert(vm, LastSize { at, size, shrunk });
+        shrunk.is_some_and(|at| (at..=at + AFTER_SHRINK).contains(&now))
     }
 
     fn of_mut(
@@ -87,15 +117,16 @@ impl Episodes {
         vm: VmId,
         resource: Resource,
     ) -> impl Iterator<Item = (SignKind, &mut Episode)> {
-        let own = self.0.range_mut((vm, resource, SignKind::OomKill)..);
+        let own = self.open.range_mut((vm, resource, SignKind::OomKill)..);
         own.take_while(move |(key, _)| (key.0, key.1) == (vm, resource))
             .map(|(key, episode)| (key.2, episode))
     }
 
     /// Removes the shortages that have ended at `now`. Returns them with the others whose rows are due.
     pub(super) fn take_due(&mut self, now: Moment) -> Unwritten {
+        self.memory.retain(|_, last| now.since(last.at) < UNREAD);
         let mut due = Unwritten::new();
-        self.0.retain(|key, episode| {
+        self.open.retain(|key, episode| {
             // A clock that was set back ends a sign, which the next reading finds again.
             let lasts = (episode.seen..episode.ends).contains(&now);
             let is_fresh = |written| episode.seen.since(written) < RENEW;
@@ -110,7 +141,7 @@ impl Episodes {
 
     /// The signs of `resource` of `vm` that last.
     pub(super) fn lasting(&self, vm: VmId, resource: Resource) -> Vec<Sign> {
-        let own = self.0.range((vm, resource, SignKind::OomKill)..);
+        let own = self.open.range((vm, resource, SignKind::OomKill)..);
         let own = own.take_while(|(key, _)| (key.0, key.1) == (vm, resource));
         own.map(|(key, episode)| Sign {
             kind: key.2,

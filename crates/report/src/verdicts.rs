@@ -77,7 +77,15 @@ impl Verdicts {
 
     /// Takes the `readings` of a survey, once a minute.
     pub(crate) fn follow_survey(&mut self, readings: Vec<GuestReading>, snapshot: &Snapshot) {
-        self.readings = readings.into_iter().map(|it| (it.guest.id, it)).collect();
+        // The recorder has judged the pressure, because it knows whether the guest has just shrunk.
+        let calm = |reading| GuestReading {
+            pressure: false,
+            ..reading
+        };
+        self.readings = readings
+            .into_iter()
+            .map(|it| (it.guest.id, calm(it)))
+            .collect();
         let now = Instant::now();
         if self.next_all.is_none_or(|next| next < now) {
             let next = self.next_all.map_or(now, |_| now + ALL_EVERY);

@@ -7,7 +7,7 @@ use vm_autoscale_model::present::counted;
 use vm_autoscale_model::report::{
     Evidence, GuestNeed, NeedReport, NoAdvice, ResourceNeed, Sign, SignKind, SizeVerdict,
 };
-use vm_autoscale_model::{Mib, Moment, NodeName, Resource};
+use vm_autoscale_model::{GuestKind, Mib, Moment, NodeName, Resource};
 
 /// The most starved guests that the summary names.
 const NAMED: usize = 3;
@@ -262,7 +262,13 @@ pub fn remarks(guest: &GuestNeed) -> Vec<String> {
     let mut lines = Vec::new();
     if guest.excess() > Mib::ZERO {
         lines.push(format!("The guest could give up {}.", gib(guest.excess())));
-        lines.push(gain(guest.freed_mib, guest.freed_live_mib));
+        lines.push(match (guest.kind, guest.freed_mib) {
+            (GuestKind::Lxc, Mib::ZERO) => {
+                "That frees no memory on the node, but a failover needs that much less room."
+                    .to_owned()
+            }
+            _ => gain(guest.freed_mib, guest.freed_live_mib),
+        });
     }
     if let Some(done) = guest.rightsized {
         lines.extend(Resource::ALL.into_iter().filter_map(|resource| {

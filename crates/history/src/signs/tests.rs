@@ -65,13 +65,13 @@ impl Story {
 fn a_reader_sees_a_sign_as_long_as_the_agent_does_and_its_size_afterwards() {
     let mut story = Story::new();
     for second in (0..600).step_by(5) {
-        let size = if second < 100 { 4096.0 } else { 2048.0 };
+        let size = (4096.0 - 8.0 * second as f64 / 5.0).max(3500.0);
         story.read(second, size, &[SignKind::Pressure]);
     }
     assert_eq!(story.writes, 11, "about one write a minute");
-    story.read(610, 2048.0, &[]);
+    story.read(610, 3500.0, &[]);
     assert!(story.lasts(610));
-    story.read(630, 2048.0, &[]);
+    story.read(630, 3500.0, &[]);
     let over = Sign {
         kind: SignKind::Pressure,
         last: at(595),
@@ -93,6 +93,17 @@ fn a_kill_lasts_for_minutes_or_until_the_guest_grows() {
         story.read(0, 1024.0, &[SignKind::OomKill]);
         story.read(second, size, &[]);
         assert_eq!(story.lasts(second), lasts, "{size} MiB at {second} s");
+    }
+}
+
+#[test]
+fn the_reclaim_that_a_shrink_causes_is_no_sign_unless_it_goes_on() {
+    let mut story = Story::new();
+    story.read(0, 1024.0, &[SignKind::AtLimit]);
+    story.read(5, 8192.0, &[]);
+    for (second, lasts) in [(10, false), (15, false), (25, true)] {
+        story.read(second, 2048.0, &[SignKind::Pressure]);
+        assert_eq!(story.lasts(second), lasts, "at {second} s");
     }
 }
 
