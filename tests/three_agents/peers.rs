@@ -130,9 +130,29 @@ fn one_node_answers_for_all_and_names_those_that_do_not() {
     assert_eq!(bill["data"]["missing"][0]["node"], "pve3");
     let elsewhere = stage.node(0).agent(["history", "--samples", "102"]);
     assert!(
-        elsewhere.stderr.contains("VM 102 is on node pve2"),
-        "{elsewhere:?}"
+        elsewhere.stderr.contains("node pve2 did not answer"),
+        "these nodes have no ssh: {elsewhere:?}"
     );
+
+    let (status, answer) = ask(&stage, "POST", "guests/qemu/102/release", &json!({}));
+    assert_eq!(status, 200, "{answer}");
+    eventually("the first node sees no managed guest there", || {
+        let (_, known) = ask(&stage, "GET", "guests", &json!({}));
+        known["data"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .all(|vm| vm["vmid"] != 102)
+    });
+    for (method, route) in [("GET", "doctor"), ("POST", "manage")] {
+        let (status, answer) = ask(
+            &stage,
+            method,
+            &format!("guests/qemu/102/{route}"),
+            &json!({}),
+        );
+        assert_eq!(status, 200, "{route}: {answer}");
+    }
 
     let lacks_pve2 = || {
         let (status, answer) = ask(&stage, "GET", "guests/qemu/102/history", &json!({}));

@@ -66,24 +66,28 @@ fn names_pools_and_tags_add_up_and_a_template_is_left_out() {
 }
 
 #[test]
-fn a_failure_does_not_stop_the_rest_and_a_guest_of_another_node_is_named_with_its_node() {
+fn a_failure_does_not_stop_the_rest_and_a_node_without_an_answer_is_named() {
     let (node, _daemon) = node();
     node.set_conf(101, "lock", Some("backup"));
     let managed = run(&node, "manage 101-103 far nosuch");
     assert_eq!(managed.code, Some(1), "{managed:?}");
     assert_eq!(tagged(&node), [102, 103]);
     assert!(
-        managed.stdout.contains("2 guests opted in, 3 failed."),
+        managed.stdout.contains("2 guests opted in, 1 failed."),
         "{managed:?}"
     );
     for message in [
         "VM 101 (web-1): ",
-        "VM 301 (far) is on node pve2",
+        "node pve2 did not answer",
         "the name nosuch",
     ] {
         assert!(managed.stderr.contains(message), "{managed:?}");
     }
-    assert!(run(&node, "manage 301").stderr.contains("is on node pve2"));
+    assert!(
+        run(&node, "manage 301")
+            .stderr
+            .contains("node pve2 did not answer")
+    );
     assert_eq!(run(&node, "manage").code, Some(2));
 }
 
