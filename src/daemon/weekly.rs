@@ -20,6 +20,8 @@ use vm_autoscale_record::{HourlyWarnings, journal};
 
 /// The time between two looks at the figures of this node.
 const SHARE_EVERY: Duration = Duration::from_secs(3600);
+/// The same if the number of starved guests has changed.
+const SHARE_NEWS_AFTER: Duration = Duration::from_secs(300);
 /// The time between two attempts.
 const RETRY_AFTER: Duration = Duration::from_secs(15);
 /// After its start or a loss of quorum, an agent waits this long for missing figures: the other agents may be in the same
@@ -80,7 +82,8 @@ struct Worker {
     node: NodeName,
     began: Instant,
     sender: Sender,
-    next_share: Instant,
+    /// The time of the last look at the figures, and the number of starved guests at that time.
+    shared: Option<(Instant, usize)>,
     next_attempt: Instant,
     patient_until: Instant,
     /// The last appointed time for which nothing remains to be done.
@@ -115,10 +118,15 @@ impl WeeklySummary {
             .notify
             .last_weekly(clock::now(), &config.settings.zone);
         let open = appointed.filter(|appointed| worker.settled != Some(*appointed));
+        let is_old = |(at, starved): (Instant, usize)| match starved == count_starved(&report) {
+            true => at.elapsed() >= SHARE_EVERY,
+            false => at.elapsed() >= SHARE_NEWS_AFTER,
+        };
+        let shares = has_figures && worker.shared.is_none_or(is_old);
         let work = Work {
             report,
             has_figures,
-            shares: has_figures && now >= worker.next_share,
+            shares,
             sends: open.zip(records.events.notifier()),
         };
         let has_work = (work.shares || work.sends.is_some()) && now >= worker.next_attempt;
@@ -126,6 +134,10 @@ impl WeeklySummary {
             self.job.start_blocking(move || worker.run(&work));
         }
     }
+}
+
+fn count_starved(report: &Option<Arc<NeedReport>>) -> usize {
+    report.as_ref().map_or(0, |report| report.totals.starved)
 }
 
 impl Worker {
@@ -136,7 +148,7 @@ impl Worker {
             node: process.node.clone(),
             began: now,
             sender: Sender::default(),
-            next_share: now,
+            shared: None,
             next_attempt: now,
             patient_until: now + PATIENCE,
             settled: None,
@@ -174,7 +186,7 @@ impl Worker {
                 return Err(FilesError::NoQuorum);
             }
             share(files, self.figures(work))?;
-            self.next_share = Instant::now() + SHARE_EVERY;
+            self.shared = Some((Instant::now(), count_starved(&work.report)));
         }
         Ok(())
     }

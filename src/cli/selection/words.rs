@@ -47,7 +47,7 @@ impl clap::Args for Guests {
 impl clap::FromArgMatches for Guests {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let words = matches.get_many::<String>(ID).into_iter().flatten();
-        let invalid = |why| clap::Error::raw(ErrorKind::ValueValidation, why);
+        let invalid = |why| clap::Error::raw(ErrorKind::ValueValidation, format!("{why}\n"));
         read(words.map(String::as_str)).map(Self).map_err(invalid)
     }
 

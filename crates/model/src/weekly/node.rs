@@ -133,7 +133,7 @@ fn starved(guest: &GuestNeed, now: Moment) -> Option<StarvedGuest> {
             format!("vm-autoscale rightsize {vm} --undo")
         }
         Some(command) => command,
-        None => format!("vm-autoscale report {vm} --cluster"),
+        None => format!("vm-autoscale report {vm}"),
     };
     Some(StarvedGuest {
         guest: named(guest),

@@ -317,9 +317,9 @@ impl Week {
         };
         let row = |loss: &NodeLoss| WeekRow {
             name: format!("Loss of {}", loss.node),
-            text: match (&loss.ha.text, &loss.all.text) {
-                (ha, all) if failover.ha_guests == 0 || ha == all => all.clone(),
-                (ha, all) => format!("for its HA guests {ha}; for all its guests {all}"),
+            text: match (failover.main_of(loss), &loss.all) {
+                (main, all) if main.answer == all.answer => main.text.clone(),
+                (ha, all) => format!("{} (for all its guests: {})", ha.text, all.answer.words()),
             },
             command: None,
         };
