@@ -118,7 +118,8 @@ impl WeeklySummary {
             .notify
             .last_weekly(clock::now(), &config.settings.zone);
         let open = appointed.filter(|appointed| worker.settled != Some(*appointed));
-        let is_old = |(at, starved): (Instant, usize)| match starved == count_starved(&report) {
+        let starved = count_starved(report.as_deref());
+        let is_old = |(at, before): (Instant, usize)| match before == starved {
             true => at.elapsed() >= SHARE_EVERY,
             false => at.elapsed() >= SHARE_NEWS_AFTER,
         };
@@ -136,8 +137,8 @@ impl WeeklySummary {
     }
 }
 
-fn count_starved(report: &Option<Arc<NeedReport>>) -> usize {
-    report.as_ref().map_or(0, |report| report.totals.starved)
+fn count_starved(report: Option<&NeedReport>) -> usize {
+    report.map_or(0, |report| report.totals.starved)
 }
 
 impl Worker {
@@ -186,7 +187,7 @@ impl Worker {
                 return Err(FilesError::NoQuorum);
             }
             share(files, self.figures(work))?;
-            self.shared = Some((Instant::now(), count_starved(&work.report)));
+            self.shared = Some((Instant::now(), count_starved(work.report.as_deref())));
         }
         Ok(())
     }

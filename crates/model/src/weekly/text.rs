@@ -316,7 +316,7 @@ impl Week {
             return unknown;
         };
         let row = |loss: &NodeLoss| WeekRow {
-            name: format!("Loss of {}", loss.node),
+            name: loss.node.to_string(),
             text: match (failover.main_of(loss), &loss.all) {
                 (main, all) if main.answer == all.answer => main.text.clone(),
                 (ha, all) => format!("{} (for all its guests: {})", ha.text, all.answer.words()),
