@@ -209,6 +209,8 @@ fn guest(
         GuestKind::Qemu => size_of(next).max(owners.unwrap_or_default().min(next.memory)),
         GuestKind::Lxc => size,
     };
+    let least = offer.and_then(|offer| offer.least);
+    let least = least.filter(|_| !next.is_pinned() && next.has_balloon());
     // QemuConfig.pm and LXC/Config.pm: get_derived_property.
     let (cores, least_cpus) = match config.kind() {
         GuestKind::Qemu => (config.plugged_vcpus().into(), next.max_vcpus()),
@@ -223,6 +225,7 @@ fn guest(
         node: node.clone(),
         size,
         next_size,
+        starts_reduced: size_of(next) < next_size.min(least.unwrap_or(next_size)),
         boot: match next.is_windows() || next.is_pinned() {
             _ if makes_room => Boot::MakesRoom,
             true => Boot::Sudden(next.memory),
@@ -235,9 +238,7 @@ fn guest(
         },
         managed: owners.is_some(),
         peak: offer.and_then(|offer| offer.peak),
-        least: offer
-            .and_then(|offer| offer.least)
-            .filter(|_| !next.is_pinned() && next.has_balloon()),
+        least,
         ha: None,
     }
 }

@@ -183,6 +183,9 @@ fn a_vm_counts_with_its_owners_size_whatever_its_balloon_is_now() {
     let lab = Lab::packed();
     lab.configure(1, 101, "balloon: 3072\nmemory: 24576\nshares: 0\n");
     assert_eq!(lab.guest(101).size, Mib::gib(12));
+    assert!(!lab.guest(101).starts_reduced, "it has enough for its peak");
+    lab.configure(3, 131, "balloon: 2048\nmemory: 12288\nshares: 0\n");
+    assert!(lab.guest(131).starts_reduced);
     lab.report(1, 101, |it| it.offer = None);
     assert_eq!(
         lab.guest(101).size,

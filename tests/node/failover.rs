@@ -146,7 +146,7 @@ fn a_node_that_cannot_be_lost_shows_in_the_report_and_the_metrics_and_is_one_war
     let report = node.agent(["report", "--cluster"]).stdout;
     for line in [
         "pve1  no              no          too few CPUs for guest 101\n",
-        "pve2  none            yes\n",
+        "pve2  none            none\n",
         "No more guest of ",
         "Not checked: storage",
     ] {

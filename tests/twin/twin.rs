@@ -116,7 +116,7 @@ fn a_node_fails_after_yes_or_with_the_agent_and_nothing_is_killed() {
         let loss = Loss::draw(seed);
         let alone = loss.damage(false);
         let damage = match loss.answer {
-            FailoverAnswer::Yes => alone.or(loss.damage(true)),
+            FailoverAnswer::Yes => (alone.filter(|_| !loss.has_loans())).or(loss.damage(true)),
             _ => {
                 with_agent += 1;
                 saved += usize::from(alone.is_some());

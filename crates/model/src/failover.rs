@@ -159,6 +159,11 @@ pub enum FailoverObstacle {
         /// The node.
         node: NodeName,
     },
+    /// A guest that has lent memory would start on a node on which no agent gives it back.
+    StaysReduced {
+        /// The node.
+        node: NodeName,
+    },
     /// The guests would fit, but take their memory faster than VMs give way.
     TooFast,
 }

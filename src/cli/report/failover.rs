@@ -61,10 +61,7 @@ fn table(failover: &Failover) -> String {
     let mut text =
         format!("{BOLD}Can I lose a node?\n{node:<width$}  {ha:<ANSWER$}  {all}{BOLD:#}\n");
     for loss in &failover.nodes {
-        let ha = match loss.ha.guests == 0 && loss.ha.answer == FailoverAnswer::Yes {
-            true => format!("{:<ANSWER$}", "none"),
-            false => cell(&loss.ha, ANSWER),
-        };
+        let ha = cell(&loss.ha, ANSWER);
         let reason = [&loss.ha, &loss.all].into_iter().find_map(Takeover::reason);
         let offline = (!loss.online).then(|| "is offline".to_owned());
         let remark = Vec::from_iter(offline.into_iter().chain(reason)).join("; ");
@@ -79,6 +76,7 @@ fn table(failover: &Failover) -> String {
 
 fn cell(takeover: &Takeover, width: usize) -> String {
     let style = match takeover.answer {
+        FailoverAnswer::Yes if takeover.guests == 0 => return format!("{:<width$}", "none"),
         FailoverAnswer::Yes => AnsiColor::Green.on_default(),
         FailoverAnswer::WithAgent => AnsiColor::Cyan.on_default(),
         FailoverAnswer::No => AnsiColor::Red.on_default().bold(),

@@ -27,7 +27,7 @@ const HARDLY_SHORT: f64 = 0.001;
 /// The day until `minute`. It runs `speed` times as fast as in reality.
 pub(crate) fn picture(day: &Day, minute: usize, speed: f64) -> String {
     let heading =
-        format!("Not the default: six billed VMs with generated loads, {speed:.0} times as fast");
+        format!("Not the default: six billed VMs, generated loads, {speed:.0} times as fast");
     let mut text = format!(
         "{}{:>w$}\n {} wanted   {} given beyond that   · what fixed sizes would hold beyond that\n",
         styled(BOLD, &heading),

@@ -216,7 +216,8 @@ async fn appears(file: &Path) -> Result<()> {
     Ok(())
 }
 
-async fn within_20_s(is_so: impl Fn() -> bool) -> bool {
+/// Waits until `is_so` is true, for a limited time. Returns whether it is.
+pub(crate) async fn within_20_s(is_so: impl Fn() -> bool) -> bool {
     for _ in 0..1000 {
         if is_so() {
             return true;

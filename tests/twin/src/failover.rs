@@ -13,7 +13,7 @@ use vm_autoscale_pve::VmConfig;
 use crate::agent::Agent;
 use crate::day::{Begins, Command, Day, Event, Guest, OWN_USE, What, time};
 use crate::generate::{RESERVE, STATED_SPEED};
-use crate::world::{WATERMARK, World, node, other_node, vm_id};
+use crate::world::{Vm, WATERMARK, World, node, other_node, vm_id};
 
 /// The seconds after the failure in which the caches of the new guests fill, and all rises end.
 const WATCHED: u32 = 2400;
@@ -64,7 +64,8 @@ impl Loss {
         } else {
             FailoverAnswer::WithAgent
         };
-        let mut sizes = (OWN_USE + RESERVE..).step_by(256);
+        let at_midnight: i64 = World::new(&day).vms.iter().map(Vm::resident).sum();
+        let mut sizes = (OWN_USE + RESERVE + at_midnight..).step_by(256);
         day.memory = sizes
             .find(|memory| answer(&day, *memory) <= wanted)
             .unwrap();
@@ -73,6 +74,11 @@ impl Loss {
             day,
             at,
         }
+    }
+
+    /// Whether a guest of the failed node has lent memory, which only an agent gives back.
+    pub fn has_loans(&self) -> bool {
+        self.day.guests.iter().any(has_lent)
     }
 
     /// Runs the day with the agent or without it. Returns the first damage, with the agent's actions since the failure.
@@ -105,6 +111,15 @@ impl Loss {
     }
 }
 
+fn has_lent(guest: &Guest) -> bool {
+    matches!(
+        guest.begins,
+        Begins::Elsewhere {
+            reduced_to: Some(_)
+        }
+    )
+}
+
 /// A guest, and its rise around the failure `at`.
 fn guest(rng: &mut Rng, id: u32, is_elsewhere: bool, at: u32) -> (Guest, Option<Event>) {
     let memory = rng.choice([4096, 8192, 8192, 8192, 16384]).unwrap();
@@ -122,7 +137,7 @@ fn guest(rng: &mut Rng, id: u32, is_elsewhere: bool, at: u32) -> (Guest, Option<
             lasts: rng.u32(60..900),
         },
     });
-    let has_lent = is_managed && rng.u32(..3) == 0;
+    let lends = is_managed && rng.u32(..3) == 0;
     let guest = Guest {
         id,
         memory,
@@ -137,7 +152,7 @@ fn guest(rng: &mut Rng, id: u32, is_elsewhere: bool, at: u32) -> (Guest, Option<
         files: rng.choice([memory / 2, memory * 2, memory * 2]).unwrap(),
         begins: match is_elsewhere {
             true => Begins::Elsewhere {
-                reduced_to: has_lent.then_some(base + Guest::kernel(memory) + 1024),
+                reduced_to: lends.then_some(base + Guest::kernel(memory) + 1024),
             },
             false => Begins::Running,
         },
@@ -181,6 +196,7 @@ fn answer(day: &Day, memory: i64) -> FailoverAnswer {
             },
             size,
             next_size: size,
+            starts_reduced: has_lent(guest),
             boot: if guest.is_windows {
                 Boot::Sudden(size)
             } else {

@@ -16,6 +16,8 @@ const BETWEEN_STARTS: f64 = 1.0;
 /// The seconds from a start until the guest's programs allocate memory, and their speed in MiB a second.
 const BOOTS: f64 = 5.0;
 const PROGRAMS_TAKE: f64 = 150.0;
+/// The speed at which its page cache fills beside them.
+const CACHE_FILLS: f64 = 60.0;
 /// The seconds from the first start until a balloon moves: two readings, a decision and `qm`.
 const REACTS: f64 = 5.0;
 /// The MiB that one VM frees in a second: the slowest recorded balloon, with the pauses between its steps.
@@ -97,16 +99,30 @@ impl<'a> Share<'a> {
         }
     }
 
-    /// The memory that the guest has taken `seconds` after its start, and the second at which it has all.
-    fn taken(self, seconds: f64) -> (f64, f64) {
-        let least = self.least.as_f64();
+    /// The memory that the guest holds `seconds` after its start. Its page cache fills until its own balloon has come down.
+    fn taken(self, seconds: f64) -> f64 {
+        let (size, least, up) = (self.size.as_f64(), self.least.as_f64(), seconds - BOOTS);
         match self.boot {
-            Boot::Sudden(all) if seconds >= 0.0 => (all.as_f64(), 0.0),
-            Boot::Sudden(_) | Boot::MakesRoom => (0.0, 0.0),
-            Boot::Gradual => (
-                ((seconds - BOOTS) * PROGRAMS_TAKE).clamp(0.0, least),
-                BOOTS + least / PROGRAMS_TAKE,
-            ),
+            Boot::Sudden(all) if seconds >= 0.0 => all.as_f64(),
+            Boot::Sudden(_) | Boot::MakesRoom => 0.0,
+            Boot::Gradual => {
+                let wants = (up * PROGRAMS_TAKE).min(least + up * CACHE_FILLS);
+                let has = (size - (up - REACTS) * BALLOON_FREES).clamp(least, size);
+                wants.clamp(0.0, has)
+            }
+        }
+    }
+
+    /// The seconds after its start at which [`Self::taken`] slows down or turns.
+    fn turns(self) -> [f64; 3] {
+        let (size, least) = (self.size.as_f64(), self.least.as_f64());
+        let has_at_first = size + REACTS * BALLOON_FREES;
+        let meets_balloon = (has_at_first / (PROGRAMS_TAKE + BALLOON_FREES))
+            .max((has_at_first - least) / (CACHE_FILLS + BALLOON_FREES));
+        let programs = [least / PROGRAMS_TAKE, least / (PROGRAMS_TAKE - CACHE_FILLS)];
+        match self.boot {
+            Boot::Gradual => [programs[0], programs[1], meets_balloon].map(|up| BOOTS + up),
+            Boot::Sudden(_) | Boot::MakesRoom => [0.0; 3],
         }
     }
 }
@@ -176,10 +192,10 @@ fn lack_during_boots(room: Mib, residents: &[Share<'_>], arrivals: &[Share<'_>])
             .iter()
             .zip((0..).map(|place: u32| f64::from(place) * BETWEEN_STARTS))
     };
-    let taken = |second: f64| -> f64 { starts().map(|(it, at)| it.taken(second - at).0).sum() };
-    // The lead of the arrivals is largest when one of them has all its memory, or when the first balloon moves.
+    let taken = |second: f64| -> f64 { starts().map(|(it, at)| it.taken(second - at)).sum() };
+    // The lead of the arrivals is largest when one of them slows down, or when the first balloon moves.
     let seconds = starts()
-        .map(|(it, at)| at + it.taken(0.0).1)
+        .flat_map(|(it, at)| it.turns().map(|turn| at + turn))
         .chain([REACTS]);
     let leads = seconds.map(|second| taken(second) - free - freed(second));
     Mib::from_f64(leads.fold(0.0, f64::max))

@@ -6,7 +6,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use vm_autoscale_model::failover::{FailoverObstacle, GuestFacts, HaRules, Scheduler, Usage};
+use vm_autoscale_model::failover::{
+    AgentGap, FailoverObstacle, GuestFacts, HaRules, Scheduler, Usage,
+};
 use vm_autoscale_model::{GuestKind, Mib, VmId};
 
 use super::Cluster;
@@ -109,6 +111,13 @@ impl<'a> Placement<'a> {
     }
 
     fn add(&mut self, cluster: &Cluster<'a>, guest: (&'a GuestFacts, usize), to: usize) {
+        let node = &cluster.facts.nodes[to];
+        // An agent without an offer still repays loans.
+        let repays = matches!(node.agent, Ok(_) | Err(AgentGap::NoOffer));
+        if guest.0.starts_reduced && guest.0.ha.is_some() && !repays {
+            let node = node.name.clone();
+            (self.obstacle).get_or_insert(FailoverObstacle::StaysReduced { node });
+        }
         self.arrivals[to].push(arrival(cluster, guest, to));
     }
 }

@@ -65,6 +65,7 @@ fn new_guest(id: VmId, node: &NodeName, size: Mib) -> GuestFacts {
         node: node.clone(),
         size,
         next_size: size,
+        starts_reduced: false,
         boot: Boot::Gradual,
         least_cpus: 1,
         scheduled: Usage {

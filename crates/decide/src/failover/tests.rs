@@ -49,6 +49,7 @@ fn guest(vm: u32, gib: u64) -> GuestFacts {
         node: name(vm.to_string()[..1].parse().unwrap()),
         size,
         next_size: size,
+        starts_reduced: false,
         boot: Boot::Gradual,
         least_cpus: 4,
         scheduled: Usage {
@@ -155,6 +156,28 @@ fn guests_count_in_full_where_no_agent_with_their_settings_works() {
     assert_eq!(first(&facts).answer, WithAgent);
     facts.nodes[1].agent = Ok("other".to_owned());
     assert_eq!(first(&facts).answer, No);
+}
+
+#[test]
+fn a_vm_that_has_lent_memory_needs_an_agent_on_its_new_node() {
+    let mut facts = managed(with([guest(101, 8)]));
+    facts.guests[0].starts_reduced = true;
+    facts.nodes[1].agent = Err(AgentGap::NoOffer);
+    assert_eq!(first(&facts).text, "yes");
+    facts.nodes[1].agent = Err(AgentGap::Stopped);
+    assert_eq!(
+        first(&facts).text,
+        "no: no agent on pve2 returns lent memory"
+    );
+}
+
+#[test]
+fn the_cache_of_a_large_vm_fills_before_its_balloon_is_down() {
+    let mut facts = managed(with([guest(101, 64), guest(201, 50), guest(301, 50)]));
+    facts.guests[1].managed = false;
+    assert_eq!(first(&facts).obstacle, Some(FailoverObstacle::TooFast));
+    facts.guests[0].next_size = Mib::gib(16);
+    assert_eq!(first(&facts).answer, WithAgent);
 }
 
 #[test]

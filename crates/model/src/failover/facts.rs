@@ -74,6 +74,8 @@ pub struct GuestFacts {
     pub size: Mib,
     /// The same after its next start.
     pub next_size: Mib,
+    /// Whether it starts with less than its peak needs, because it has lent memory.
+    pub starts_reduced: bool,
     /// How it takes memory at that start.
     pub boot: Boot,
     /// The CPUs that a node needs for that start.

@@ -33,6 +33,7 @@ impl Display for FailoverObstacle {
             Self::NoNode { vmid } => write!(f, "no other node may take {}", named(vmid)),
             Self::TooFewCpus { vmid } => write!(f, "too few CPUs for {}", named(vmid)),
             Self::NoStatus { node } => write!(f, "{node} reports no status"),
+            Self::StaysReduced { node } => write!(f, "no agent on {node} returns lent memory"),
             Self::TooFast => f.write_str("guests boot faster than VMs give way"),
         }
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use tokio::time::{Instant, sleep};
 
-use super::super::stage::{Stage, TemporaryDir};
+use super::super::stage::{Stage, TemporaryDir, within_20_s};
 use super::{past, remote};
 use pve_sim::ha::{HaState, Manager};
 use pve_sim::node::clock::unix_millis;
@@ -84,6 +84,13 @@ impl Cluster {
         // A node broadcasts its status with each change of the members. The second time, it has heard all others.
         cluster.announce().await?;
         cluster.announce().await?;
+        // The first answer about failover is to know the peaks of all guests.
+        let reports = cluster.shared().join("vm-autoscale/nodes");
+        let offers = |number| {
+            let report = fs::read_to_string(reports.join(format!("{}.json", name(number))));
+            report.is_ok_and(|text| text.contains("\"offer\""))
+        };
+        within_20_s(|| (1..=count).all(offers)).await;
         Ok(cluster)
     }
 
