@@ -386,6 +386,7 @@ fn block_on<T>(work: impl Future<Output = T>) -> Result<T, String> {
         .build()
         .map_err(|e| format!("cannot start: {e}"))?;
     let result = runtime.block_on(work);
+    runtime.block_on(vm_autoscale_pve::qmp::collect_late_answers());
     // A thread that hangs in /etc/pve cannot be ended: do not wait for it.
     runtime.shutdown_background();
     Ok(result)

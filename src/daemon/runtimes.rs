@@ -39,6 +39,7 @@ pub(super) fn block_on<F: Future>(start: impl FnOnce(Handle) -> F) -> io::Result
         background.handle(),
         start(ticks.handle().clone()),
     ));
+    ticks.block_on(vm_autoscale_pve::qmp::collect_late_answers());
     // A thread that hangs in /etc/pve cannot be ended: do not wait for it.
     background.shutdown_background();
     ticks.shutdown_background();

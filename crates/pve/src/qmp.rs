@@ -19,6 +19,7 @@ pub use answers::{
     Answer, Answers, Balloon, CutOff, GuestStats, MemorySize, Questions, Status, Vcpu,
 };
 use connection::Connection;
+pub use session::collect_late_answers;
 pub use single::{query_balloon, query_memory, query_vcpus, raise_balloon};
 
 /// The usual time limit of one connection to the monitor. Measured on small shared machines: a whole visit takes 1.5 to

@@ -1,5 +1,6 @@
 //! The QMP socket of a VM. Like that of QEMU, it serves one client at a time: another client can connect, but gets no
-//! greeting until the first one has disconnected.
+//! greeting until the first one has disconnected. The answer for a client that has disconnected goes to the client that
+//! waits (recording: bad-days/qmp-late-answer.txt).
 
 use std::path::Path;
 use std::rc::Rc;
@@ -11,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::OwnedReadHalf;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::AbortHandle;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::Shared;
 use super::monitor::{self, Failure};
@@ -29,16 +30,31 @@ pub(crate) fn serve(node: &Rc<Shared>, id: u32, path: &Path) -> Result<AbortHand
         UnixListener::bind(path).with_context(|| format!("QMP socket {}", path.display()))?;
     let node = Rc::clone(node);
     let task = tokio::task::spawn_local(async move {
-        while let Ok((stream, _)) = listener.accept().await {
-            // If a client disconnects during a reply, that is not an error of the node.
-            converse(&node, id, stream).await.ok();
+        let mut late = None;
+        loop {
+            let accepted = match late {
+                None => Ok(listener.accept().await),
+                Some(_) => timeout(Duration::ZERO, listener.accept()).await,
+            };
+            match accepted {
+                // If a client disconnects during a reply, that is not an error of the node.
+                Ok(Ok((stream, _))) => converse(&node, id, stream, &mut late).await.unwrap_or(()),
+                Ok(Err(_)) => return,
+                // Without a client, QEMU drops the answer.
+                Err(_) => late = None,
+            }
         }
     });
     Ok(task.abort_handle())
 }
 
-/// Serves one client from the greeting until it disconnects.
-async fn converse(node: &Shared, id: u32, stream: UnixStream) -> std::io::Result<()> {
+/// Serves one client from the greeting until it disconnects. `late` is an answer that has not reached its client.
+async fn converse(
+    node: &Shared,
+    id: u32,
+    stream: UnixStream,
+    late: &mut Option<Value>,
+) -> std::io::Result<()> {
     let (read, mut write) = stream.into_split();
     let mut requests = Requests {
         read,
@@ -48,6 +64,9 @@ async fn converse(node: &Shared, id: u32, stream: UnixStream) -> std::io::Result
     let version = node.with_vm(id, |vm, _| monitor::version(vm.guest.spec.statistics));
     let greeting = json!({"QMP": {"version": version, "capabilities": ["oob"]}});
     send(&mut write, greeting).await?;
+    if let Some(reply) = late.take() {
+        send(&mut write, reply).await?;
+    }
     let mut negotiated = false;
     loop {
         let request = tokio::select! {
@@ -75,7 +94,8 @@ async fn converse(node: &Shared, id: u32, stream: UnixStream) -> std::io::Result
             (_, Ok(request)) => answer(node, id, &request, &mut negotiated),
             (_, Err(error)) => failed(Failure::generic(format!("JSON parse error, {error}")), None),
         };
-        send(&mut write, reply).await?;
+        let sent = send(&mut write, reply.clone()).await;
+        sent.inspect_err(|_| *late = Some(reply))?;
     }
 }
 

@@ -170,6 +170,10 @@ impl Client {
             if message["id"] == id.as_str() {
                 return Ok(message["return"].clone());
             }
+            if let Some(other) = message.get("id") {
+                let other = other.as_str().map_or(other.to_string(), str::to_owned);
+                return Err(format!("got wrong command id '{other}' (expected {id})"));
+            }
             if message.get("QMP").is_none() && message.get("event").is_none() {
                 return Err("received response without command id".to_owned());
             }

@@ -131,3 +131,25 @@ fn a_monitor_hangs_refuses_and_recovers_on_command() {
     become_(MonitorState::Answers);
     eventually("the socket answers", || Monitor::connect(&path).is_ok());
 }
+
+#[test]
+fn the_answer_for_a_client_that_has_left_goes_to_the_waiting_one() {
+    use std::io::{BufRead, BufReader, Write};
+    use std::os::unix::net::UnixStream;
+
+    let node = Node::with([Vm::new(101)]);
+    let path = node.path("run/qemu-server/101.qmp");
+    let become_ = |state| node.control(&Command::Monitor { vm: 101, state });
+    let mut first = UnixStream::connect(&path).unwrap();
+    BufReader::new(&first).lines().next().unwrap().unwrap();
+    become_(MonitorState::Hangs);
+    let request = br#"{"execute": "qmp_capabilities", "id": 7}"#;
+    first.write_all(request).unwrap();
+    drop(first);
+    let second = UnixStream::connect(&path).unwrap();
+    second.set_read_timeout(Some(60 * A_WHILE)).unwrap();
+    become_(MonitorState::Answers);
+    let after_greeting = BufReader::new(second).lines().nth(1).unwrap().unwrap();
+    let late: Value = serde_json::from_str(&after_greeting).unwrap();
+    assert_eq!(late, json!({"return": {}, "id": 7}));
+}

@@ -68,7 +68,7 @@ impl<'a> Connection<'a> {
 
     /// Replaces this connection if more than half of its time has passed. Another client can change the VM in between.
     ///
-    /// A query that has timed out is not repeated: QEMU can send its late answer to the next client (seen with QEMU 7.2).
+    /// A query that has timed out is not repeated, because QEMU still works on it.
     async fn renew_if_slow(&mut self) {
         if self.session.is_ok() && Instant::now() + self.limit / 2 > self.deadline {
             // QEMU greets the new connection only after the old one is closed.

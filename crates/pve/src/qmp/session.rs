@@ -1,11 +1,21 @@
 //! One connection to a QMP monitor: lines of JSON with a size limit, one command at a time, as in the client of Proxmox
 //! VE.
+//!
+//! QEMU sends the answer for a closed connection to its next client, and the client of Proxmox VE fails on it (QMPClient.pm:
+//! mux_input). So a connection stays open until its last command is answered. Other clients lose nothing by that, because
+//! QEMU runs one command after the other.
+
+use std::sync::LazyLock;
+use std::time::Duration;
 
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::time::timeout;
 
 use vm_autoscale_model::sanitize;
 
@@ -13,6 +23,19 @@ use vm_autoscale_model::sanitize;
 const LINE_MAX: u64 = 1 << 20;
 /// The size of one read in bytes. The statistics of a guest, the longest usual answer, have about 700.
 const READ_SIZE: usize = 1000;
+const CLOSED: &str = "the connection was closed";
+/// The time after which an answer counts as lost, so that it cannot block the monitor for ever.
+const ANSWER_LOST_AFTER: Duration = Duration::from_secs(60);
+/// The time for which a process waits for late answers before it ends.
+const EXIT_WAITS: Duration = Duration::from_secs(3);
+
+/// Each connection that waits for a late answer holds a receiver of this channel.
+static WAITING: LazyLock<watch::Sender<()>> = LazyLock::new(watch::Sender::default);
+
+/// Waits a few seconds for the answers to the commands that timed out. A process calls this before its runtime ends.
+pub async fn collect_late_answers() {
+    let _ = timeout(EXIT_WAITS, WAITING.closed()).await;
+}
 
 /// The reason why a command has no answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,17 +65,45 @@ struct Failure {
     desc: Option<String>,
 }
 
-/// A connection to a monitor. Dropping it frees the monitor for other clients.
+impl Line {
+    /// Whether QEMU is done with the command `id`. The error about a request that QEMU cannot parse has no id.
+    fn settles(&self, id: &str) -> bool {
+        self.event.is_none() && self.id.as_ref().is_none_or(|it| it.get() == id)
+    }
+}
+
+/// A connection to a monitor. Dropping it frees the monitor for other clients, as soon as QEMU has answered.
 pub(super) struct Session {
-    stream: BufReader<UnixStream>,
+    /// `None` only after the drop.
+    stream: Option<BufReader<UnixStream>>,
     next_id: u64,
+    /// Whether QEMU still has to answer the last command.
+    is_answer_due: bool,
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        if self.is_answer_due
+            && let (Some(mut stream), Ok(runtime)) = (self.stream.take(), Handle::try_current())
+        {
+            let (id, waiting) = (self.next_id.to_string(), WAITING.subscribe());
+            runtime.spawn(async move {
+                let answer = async {
+                    while (read_line(&mut stream).await).is_ok_and(|line| !line.settles(&id)) {}
+                };
+                let _ = timeout(ANSWER_LOST_AFTER, answer).await;
+                drop(waiting);
+            });
+        }
+    }
 }
 
 impl Session {
     pub(super) fn new(stream: UnixStream) -> Self {
         Self {
-            stream: BufReader::with_capacity(READ_SIZE, stream),
+            stream: Some(BufReader::with_capacity(READ_SIZE, stream)),
             next_id: 0,
+            is_answer_due: false,
         }
     }
 
@@ -80,11 +131,15 @@ impl Session {
             request.extend([r#","arguments":"#, arguments]);
         }
         request.push_str("}\n");
-        let sent = self.stream.get_mut().write_all(request.as_bytes()).await;
+        let stream = self.stream().map_err(Refusal::Broken)?;
+        let sent = stream.get_mut().write_all(request.as_bytes()).await;
         sent.map_err(|error| Refusal::Broken(error.to_string()))?;
+        self.is_answer_due = true;
         // The caller's time limit ends this loop if QEMU sends only events.
         loop {
-            let line = self.line().await.map_err(Refusal::Broken)?;
+            let line = self.line().await;
+            self.is_answer_due = line.as_ref().is_ok_and(|line| !line.settles(&id));
+            let line = line.map_err(Refusal::Broken)?;
             if line.event.is_some() {
                 continue;
             }
@@ -104,20 +159,28 @@ impl Session {
         }
     }
 
-    /// Reads the next line as JSON, with at most [`LINE_MAX`] bytes.
     async fn line(&mut self) -> Result<Line, String> {
-        let mut line = Vec::new();
-        let mut bounded = (&mut self.stream).take(LINE_MAX);
-        let read = bounded.read_until(b'\n', &mut line).await;
-        read.map_err(|error| error.to_string())?;
-        if line.last() != Some(&b'\n') {
-            let why = if line.len() as u64 == LINE_MAX {
-                "a line without end"
-            } else {
-                "the connection was closed"
-            };
-            return Err(why.to_owned());
-        }
-        serde_json::from_slice(&line).map_err(|error| sanitize(&error.to_string(), 200))
+        read_line(self.stream()?).await
     }
+
+    fn stream(&mut self) -> Result<&mut BufReader<UnixStream>, String> {
+        self.stream.as_mut().ok_or_else(|| CLOSED.to_owned())
+    }
+}
+
+/// Reads the next line as JSON, with at most [`LINE_MAX`] bytes.
+async fn read_line(stream: &mut BufReader<UnixStream>) -> Result<Line, String> {
+    let mut line = Vec::new();
+    let mut bounded = stream.take(LINE_MAX);
+    let read = bounded.read_until(b'\n', &mut line).await;
+    read.map_err(|error| error.to_string())?;
+    if line.last() != Some(&b'\n') {
+        let why = if line.len() as u64 == LINE_MAX {
+            "a line without end"
+        } else {
+            CLOSED
+        };
+        return Err(why.to_owned());
+    }
+    serde_json::from_slice(&line).map_err(|error| sanitize(&error.to_string(), 200))
 }

@@ -221,6 +221,30 @@ async fn a_qemu_that_hangs_half_way_times_out_and_its_earlier_answers_count() {
     assert_eq!(monitor.asked.await.unwrap().len(), 4);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_connection_stays_open_until_its_late_answer_has_come() {
+    // While a blocking task runs, only the test advances the virtual time.
+    let (_running, ended) = std::sync::mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || ended.recv_timeout(LONG));
+    let dir = tempfile::tempdir().unwrap();
+    let socket = dir.path().join("101.qmp");
+    let listener = UnixListener::bind(&socket).unwrap();
+    let visit = tokio::spawn(async move { query_monitor(&socket, BORROW).await });
+    let (reading, mut writing) = listener.accept().await.unwrap().0.into_split();
+    let mut requests = BufReader::new(reading).lines();
+    writing.write_all(greeting().as_bytes()).await.unwrap();
+    requests.next_line().await.unwrap().unwrap();
+    tokio::time::advance(2 * BORROW).await;
+    assert!(matches!(visit.await.unwrap(), Err(QmpError::Busy { .. })));
+
+    for line in [r#"{"event": "RESUME"}"#, r#"{"return": {}, "id": 1}"#] {
+        tokio::task::yield_now().await;
+        let sent = writing.write_all(format!("{line}\r\n").as_bytes()).await;
+        sent.expect("the client still listens");
+    }
+    assert_eq!(requests.next_line().await.unwrap(), None);
+}
+
 /// Serves the recorded answers to one client after the other, and lets `delay` of virtual time pass before each line.
 /// Returns the length of each connection.
 async fn serve_slowly(listener: UnixListener, delay: Duration) -> Vec<Duration> {
