@@ -205,7 +205,7 @@ pub struct ResourceSettings {
     pub headroom: Percent,
     /// The time for which the policy `adaptive` leaves one unused core or GiB to a VM after the window of its peak: the
     /// price of a change, which costs about a second of the node's CPU and a replicated write. Twice the excess stays for
-    /// half the time. docs/figures.md has figures for several values.
+    /// half the time. docs/dev/benchmarks.md has figures for several values.
     pub patience: Duration,
     /// Whether the policy `adaptive` grows the VM before daily peaks.
     pub predict: bool,

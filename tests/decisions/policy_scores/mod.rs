@@ -49,7 +49,7 @@ fn sets(levers: Levers) -> Vec<(String, Vec<Race>)> {
 }
 
 #[test]
-#[ignore = "needs the public traces: see docs/figures.md"]
+#[ignore = "needs the public traces: see docs/dev/benchmarks.md"]
 fn no_contestant_is_cheaper_than_the_clairvoyant() {
     let prices = PriceList::default();
     let (_, races) = sets(LEVERS).swap_remove(1);
@@ -130,7 +130,7 @@ fn days_and_weeks(levers: Levers) -> Vec<Race> {
 }
 
 #[test]
-#[ignore = "needs the public traces: see docs/figures.md"]
+#[ignore = "needs the public traces: see docs/dev/benchmarks.md"]
 fn nine_of_ten_guests_are_hardly_short_of_cpu_with_few_changes() {
     let by_quota = Levers {
         cpu: CpuMethod::Cpulimit,
@@ -147,7 +147,7 @@ fn nine_of_ten_guests_are_hardly_short_of_cpu_with_few_changes() {
 }
 
 #[test]
-#[ignore = "needs the public traces: see docs/figures.md"]
+#[ignore = "needs the public traces: see docs/dev/benchmarks.md"]
 fn no_shortage_of_memory_follows_from_a_shrink() {
     for levers in [LEVERS, CONTAINER] {
         let score = memory_score(levers, |_| true);
@@ -155,9 +155,9 @@ fn no_shortage_of_memory_follows_from_a_shrink() {
     }
 }
 
-/// docs/figures.md has the results on all histories.
+/// docs/dev/benchmarks.md has the results on all histories.
 #[test]
-#[ignore = "needs the public traces: see docs/figures.md"]
+#[ignore = "needs the public traces: see docs/dev/benchmarks.md"]
 fn memory_costs_little_more_than_with_knowledge_of_the_future() {
     let all = memory_score(LEVERS, |_| true);
     assert!(all.cost <= 1.25, "{all:?}");

@@ -28,7 +28,7 @@ const SAME_RISE: Duration = Duration::from_secs(10);
 /// The need must exceed the allocation by this factor to determine the size: a CPU limit is accurate to about a tenth
 /// of a core.
 const CLEARLY_MORE: f64 = 1.1;
-/// The window of the peak. docs/figures.md has figures for other values.
+/// The window of the peak.
 const WINDOW: Duration = Duration::from_secs(30 * 60);
 /// The extension of the window for each regretted shrink.
 const PER_REGRET: Duration = Duration::from_secs(30 * 60);

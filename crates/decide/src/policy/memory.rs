@@ -24,7 +24,7 @@ use super::{FULL, Observation, SHORTAGE_FACTOR, Want, clamp_size, with_headroom}
 const SAME_RISE: Duration = Duration::from_secs(60);
 /// The largest number of doublings of the reserve in one rise.
 const MAX_DOUBLINGS: u32 = 4;
-/// The window of the peak. With two hours, shrinks cause twice as many shortages; docs/figures.md has the figures.
+/// The window of the peak. With two hours, shrinks cause twice as many shortages.
 const WINDOW: Duration = Duration::from_secs(3 * 3600);
 /// The extension of the window for each regretted shrink.
 const PER_REGRET: Duration = Duration::from_secs(3600);
