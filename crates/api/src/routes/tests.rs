@@ -147,13 +147,13 @@ fn ledger(lines: &[(u32, Option<&str>)]) -> Value {
 
 /// Lets each user see the node and all guests except 103.
 async fn pvedaemon(listener: UnixListener) {
-    let answer = async |request: hyper::Request<Incoming>| {
+    let answer = |request: hyper::Request<Incoming>| {
         let data = match request.uri().query().unwrap().strip_prefix("path=") {
             None => json!([{"vmid": 101}, {"vmid": 102}]),
             Some(path @ "/vms/103") => json!({path: {}}),
             Some(path) => json!({path: {"VM.Audit": 1, "Sys.Audit": 1}}),
         };
-        hyper::Response::builder().body(json!({ "data": data }).to_string())
+        std::future::ready(hyper::Response::builder().body(json!({ "data": data }).to_string()))
     };
     while let Ok((stream, _)) = listener.accept().await {
         tokio::spawn(
