@@ -165,7 +165,14 @@ fn summary(result: &ManagedGuests) -> String {
     text += ".\n";
     text += &reach::next_steps(&result.guests);
     if new > 0 {
-        text += "Watch with `vm-autoscale status`; undo with `vm-autoscale release --all`.\n";
+        let scope = if super::other_nodes::is_relayed() {
+            " --cluster"
+        } else {
+            ""
+        };
+        text += &format!(
+            "Watch with `vm-autoscale status{scope}`; undo with `vm-autoscale release --all{scope}`.\n"
+        );
     }
     text
 }

@@ -177,7 +177,7 @@ fn summary(args: &Args, result: &PreparedGuests) -> String {
     }
     let grows = count(|it| gain(it.growth.cpu).or(gain(it.growth.memory)).is_some());
     if grows == 0 && !args.undo && !result.guests.is_empty() {
-        text += "No guest can grow above its size. To allow it: `vm-autoscale manage GUEST --cpu ..200% --memory ..150%`.\n";
+        text += "No guest can grow above its size. To allow it: `vm-autoscale manage GUEST --cpu ..200% --memory ..150% --prepare`.\n";
     }
     if changed > 0 && !args.undo {
         text += match args.yes {
