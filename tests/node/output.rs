@@ -92,6 +92,7 @@ fn every_reading_command_prints_what_its_schema_describes() {
     let settings = complies("check-config", &["check-config", "--vm", "103"]).json();
     assert_eq!(settings["windows"][0]["opens"], "08:00", "{settings}");
     complies("prepare", &["prepare", "102"]);
+    complies("rightsize", &["rightsize", "--all"]);
     let recommended = complies("recommendations", &["apply"]).json();
     let growth = &recommended[0];
     assert!(growth["lower"]["cpu"].is_number(), "{recommended}");

@@ -100,7 +100,7 @@ fn two_commands_give_every_guest_its_size_and_the_undo_restores_every_file() {
         cycle
         await 'test $(count) = 0'
         qm config 118 | grep ^memory
-        qm config 117 | grep -e ^cores -e ^vcpus
+        qm config 117 | grep ^balloon
         tr , '\n' <$PVE_SIM_ROOT/var/lib/pve-sim/truth.json | grep 'oom_kills":[1-9]'
         grep 'by hand' $PVE_SIM_ROOT/var/lib/pve-sim/agent.log
         vm-autoscale release --all >&2
@@ -110,7 +110,7 @@ fn two_commands_give_every_guest_its_size_and_the_undo_restores_every_file() {
         files | diff $PVE_SIM_ROOT/before -
     "#;
     let (text, printed) = play(&[], script);
-    let expected = "the preview ends with 3\nmemory: 3072\ncores: 8\nvcpus: 4\n";
+    let expected = "the preview ends with 3\nmemory: 3072\nballoon: 6144\n";
     assert_eq!(text, expected, "{printed}");
 }
 

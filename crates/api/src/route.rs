@@ -291,3 +291,39 @@ impl Needs {
             .unwrap_or_else(Right::root_only)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use vm_autoscale_model::Mib;
+
+    #[test]
+    fn a_new_size_and_a_preparation_need_the_privileges_of_their_options() {
+        let (node, vmid) = ("pve1".parse().unwrap(), "101".parse().unwrap());
+        let rightsize = |cpu, memory| {
+            let command = Command::Rightsize {
+                vmid,
+                cpu,
+                memory,
+                dry_run: true,
+            };
+            Needs::Resize.right_to(&node, &command).privileges
+        };
+        assert_eq!(rightsize(Some(2), None), [CPU]);
+        assert_eq!(rightsize(None, Some(Mib(2048))), [MEMORY]);
+        assert_eq!(rightsize(Some(2), Some(Mib(2048))), [CPU, MEMORY]);
+        let manage = |prepare| {
+            let command = Command::Manage {
+                vmid,
+                profile: None,
+                limits: Default::default(),
+                prepare,
+                dry_run: false,
+            };
+            let needs = Needs::Guest(&["VM.Config.Options"]);
+            needs.right_to(&node, &command).privileges.join(" ")
+        };
+        assert_eq!(manage(false), "VM.Config.Options");
+        assert!(manage(true).ends_with("Options VM.Config.CPU VM.Config.Memory VM.Config.HWType"));
+    }
+}

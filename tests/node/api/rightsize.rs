@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::access::{ALICE, BOB, send};
+use super::access::{ALICE, send};
 use super::http::ask;
 use super::{decided, last_command};
 use crate::hand::decides;
@@ -69,8 +69,13 @@ fn a_vm_with_hotplug_grows_at_once_and_shrinks_with_its_power_cycle() {
         (&shown["done"], node.conf(101)),
         (&json!(false), before.clone())
     );
-    for (caller, path) in [(ALICE, "guests/qemu/102/rightsize"), (BOB, VM)] {
-        let refused = send(&node, caller, "POST", path, &sizes.to_string());
+    for method in ["POST", "DELETE"] {
+        let body = if method == "POST" {
+            sizes.to_string()
+        } else {
+            String::new()
+        };
+        let refused = send(&node, ALICE, method, "guests/qemu/102/rightsize", &body);
         assert_eq!(refused.status, 403, "{refused:?}");
     }
     for wrong in ["{}", r#"{"cpu": 0}"#, r#"{"memory": 1}"#, r#"{"cpu": 1.5}"#] {
@@ -165,6 +170,17 @@ fn a_container_changes_at_once_and_keeps_what_it_uses() {
         (&refused["done"], node.ct_conf(200)),
         (&json!(false), before.clone())
     );
+    let harmed = ask(&node, "POST", CT, r#"{"memory": 1536}"#);
+    assert!(
+        harmed.body.to_string().contains("read file cache again"),
+        "{harmed:?}"
+    );
+    assert_eq!(node.ct_conf(200), before);
+    node.load_ct(200, |load| load.files_mib = 300.0);
+    eventually(
+        "the container has its soft limit back, and reads less",
+        || node.ct(200).soft_mib > Some(4000.0) && node.ct(200).cache_mib == 300.0,
+    );
     let set = done(&node, "POST", CT, json!({"cpu": 3, "memory": 1536}));
     assert_eq!(set["memory"], change(4096, 1536, false), "{set}");
     eventually("the limit is lower", || node.ct(200).memory_mib == 1536.0);
@@ -196,8 +212,6 @@ fn manage_says_what_a_vm_can_reach_and_prepares_the_rest() {
     let shown = done(&node, "POST", path, grow);
     let reach = json!({"size": 2.0, "maximum": 4.0, "now": 2.0, "prepared": 4.0});
     assert_eq!((&shown["reach"]["cpu"], node.conf(101)), (&reach, before));
-    let refused = send(&node, BOB, "POST", path, r#"{"prepare": true}"#);
-    assert_eq!(refused.status, 403, "{refused:?}");
 
     assert!(!manage("").contains("prepare"));
     let text = manage("--cpu ..200%");
