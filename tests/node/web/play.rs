@@ -3,6 +3,8 @@
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
+use serde_json::Value;
+
 use super::browser::Browser;
 use super::site::ROOT;
 use super::stories::{picture_of_manual, pictures};
@@ -186,32 +188,27 @@ fn two_actions_leave_no_guest_starved_or_oversized_and_their_undo_restores_each_
     row_says(&browser, 118, "3 GiB staged");
     inspect(&browser, "staged");
 
+    // One guest, from its finding.
     let staged = play.shell(FILES);
-    for is_undone in [true, false] {
-        select(&browser, &["VM 117", "container 204"]);
-        browser.click("Let 2 grow…");
-        browser.says("CPU can grow from 2 cores to 4 cores after a power cycle");
-        browser.run("document.querySelector('.maximum input').select()");
-        browser.press("6");
-        browser.says("CPU can grow from 2 cores to 6 cores after a power cycle");
-        browser.says("Nothing has changed yet");
-        assert_eq!(play.shell(FILES), staged, "a preview");
-        if is_undone {
-            inspect(&browser, "grow");
-        }
-        confirm(&browser, "Let 2 guests grow", 2);
-        if is_undone {
-            browser.click("Undo");
-            browser.says("Finished: 2 undone");
-            assert_eq!(play.shell(FILES), staged);
-        }
-        browser.click("Close");
-        browser.says(if is_undone {
-            "none managed"
-        } else {
-            "2 managed"
-        });
-    }
+    browser.click("Let it grow…");
+    browser.says("CPU can grow from 2 cores to 4 cores after a power cycle");
+    browser.run("document.querySelector('.maximum input').select()");
+    browser.press("6");
+    browser.says("CPU can grow from 2 cores to 6 cores after a power cycle");
+    assert_eq!(play.shell(FILES), staged, "a preview");
+    confirm(&browser, "Let 1 guest grow", 1);
+    assert!(play.shell("qm config 117").contains("cores: 6"));
+    browser.click("Undo");
+    browser.says("Finished: 1 undone");
+    assert_eq!(play.shell(FILES), staged);
+    browser.click("Close");
+
+    select(&browser, &["VM 117", "container 204"]);
+    browser.click("Let 2 grow…");
+    browser.says("Nothing has changed yet");
+    inspect(&browser, "grow");
+    confirm(&browser, "Let 2 guests grow", 2);
+    browser.click("Close");
 
     // The page follows without a reload.
     play.shell(POWER_CYCLES);
@@ -223,6 +220,8 @@ fn two_actions_leave_no_guest_starved_or_oversized_and_their_undo_restores_each_
     });
     inspect(&browser, "sized");
 
+    // A release takes no memory that a guest uses.
+    play.shell("load 117 memory 2GiB && load 204 memory 1GiB");
     browser.run("document.querySelector('thead input').click()");
     browser.click("Undo 8 sizes…");
     confirm(&browser, "Undo the size of 8 guests", 8);
@@ -231,8 +230,13 @@ fn two_actions_leave_no_guest_starved_or_oversized_and_their_undo_restores_each_
     browser.click("Release 2…");
     browser.says("Also undo");
     browser.run("document.querySelector('.option input').click()");
-    browser.click("Release 2 guests");
-    browser.says("Finished");
+    eventually("both guests need less", || {
+        let status = play.shell("vm-autoscale status --output-format json; true");
+        let status: Value = serde_json::from_str(&status).unwrap();
+        let needs = |at: usize| status["vms"][at]["memory"]["need"].as_f64().unwrap();
+        needs(0) < 3072.0 && needs(1) < 1536.0
+    });
+    confirm(&browser, "Release 2 guests", 2);
     play.shell(POWER_CYCLES);
     assert_eq!(play.shell(FILES), before);
     assert_eq!(browser.complaints(), [""; 0]);

@@ -35,8 +35,9 @@ export function WouldDo({guest}) {
   if (advised) return html`<strong title=${title}>${advised}</strong>${staged && html` <span class="tag staged" title=${staged}>staged</span>`}`;
   if (staged) return html`${staged} <span class="tag staged" title="Waits for a power cycle">staged</span>`;
   if (early) return html`<span title=${title}>~${early} <span class="tag">${from ? `from ${day(from)}` : 'provisional'}</span></span>`;
+  const earlier = sizes((resource) => guest.rightsized?.[resource]?.from);
   const isKnown = !['unknown', 'stopped', 'starved'].includes(guest.verdict);
-  return html`<span class="soft" title=${title}>${isKnown ? 'as it is' : '–'}</span>`;
+  return html`<span class="soft" title=${title}>${isKnown ? 'as it is' : '–'}</span>${earlier && html` <span class="tag">was ${earlier}</span>`}`;
 }
 
 /** @type {Record<string, string>} */

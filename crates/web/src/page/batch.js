@@ -8,8 +8,14 @@ import {ask} from './live.js';
 import {Name, Notice, TextWithCommands, place, sentence} from './show.js';
 /** @import {Guest, Live} from './types.js' */
 /**
- * The state of one guest. `run` exists if the preview has found something to do, and `undo` if that was done.
- * @typedef {{kind: 'info' | 'good' | 'warn' | 'bad', text: string, note?: string, run?: () => Promise<Step>, undo?: () => Promise<Step>}} Step
+ * The state of one guest.
+ * @typedef {object} Step
+ * @property {'info' | 'good' | 'warn' | 'bad'} kind
+ * @property {string} text
+ * @property {string} [note]
+ * @property {string} [details] Shown on request.
+ * @property {() => Promise<Step>} [run] Exists if the preview has found something to do.
+ * @property {() => Promise<Step>} [undo] Exists if that was done, and can be undone.
  */
 /** The values of the dialog's fields. @typedef {Record<string, string | undefined>} Input */
 /** @typedef {{input: Input, set: (changed: Input) => void}} Fields */
@@ -43,7 +49,8 @@ const failed = (/** @type {Error} */ {message}) => /** @type {Step} */ ({kind: '
 
 /** @param {{step?: Step}} props */
 const Text = ({step}) => html`<p><${TextWithCommands} text=${step?.text ?? '…'} /></p>
-  ${step?.note && html`<p class="soft"><${TextWithCommands} text=${step.note} /></p>`}`;
+  ${step?.note && html`<p class="soft"><${TextWithCommands} text=${step.note} /></p>`}
+  ${step?.details && html`<details class="soft"><summary>Settings and side effects</summary><${TextWithCommands} text=${step.details} /></details>`}`;
 
 /** @type {((order: Order) => void) | undefined} */
 let show;
@@ -118,7 +125,7 @@ function Batch({action, guests, live, onChange, onClose}) {
   };
   const {Options, GuestOptions} = action;
   return html`<${Dialog} title=${action.title(counted(guests.filter(action.suits).length, 'guest'))} onClose=${onClose}>
-    <p><${TextWithCommands} text=${action.effect} /></p>
+    <p>${action.effect}</p>
     ${Options && phase === 'preview' && html`<${Options} ...${{guests, live, ...fields('all')}} />`}
     <div class="batch checks" tabindex="0" role="region" aria-label="Changes">
       ${guests.map((guest) => html`<${Notice} key=${guest.vmid} kind=${steps[guest.vmid]?.kind}>

@@ -43,7 +43,7 @@ export function Cluster({live, session}) {
       </section>
     </div>
     ${failover && html`<${Failover} failover=${failover} guests=${guests ?? []} />`}
-    ${nodes && html`<${Guests} guests=${guests} /><${Nodes} nodes=${nodes} more=${cluster?.more_guests} />`}`;
+    ${nodes && html`<${Nodes} nodes=${nodes} more=${cluster?.more_guests} isOpen=${!session.in_cluster} /><${Guests} guests=${guests} />`}`;
 }
 
 /** @param {Schemas['cluster']['nodes'][number]} status @param {Schemas['cluster-overview']} [all] */
@@ -63,8 +63,8 @@ function Agent({status, all}) {
 
 const HEADINGS = ['Node', 'Guests', 'Managed', 'Physical', 'Configured', 'Given', 'Needed', 'Taken back', 'To free', 'More guests', 'Growths'];
 
-/** @param {{nodes: Node[], more: Schemas['cluster-overview']['more_guests']}} props */
-function Nodes({nodes, more}) {
+/** @param {{nodes: Node[], more: Schemas['cluster-overview']['more_guests'], isOpen: boolean}} props */
+function Nodes({nodes, more, isOpen}) {
   const row = (/** @type {string} */ name, /** @type {Node[]} */ some) => {
     const {physical, configured, given, needed, taken, freeable, growths} = figures(some);
     const fit = some === nodes ? more : more?.nodes.find(({node}) => node === name);
@@ -73,11 +73,14 @@ function Nodes({nodes, more}) {
     const cells = [guests.length, guests.filter(({managed}) => managed).length, ...memory, fit?.count ?? '–', growths ?? '–'];
     return html`<tr key=${name}><th scope="row">${name}</th>${cells.map((cell) => html`<td>${cell}</td>`)}</tr>`;
   };
-  return html`<section class="card scroll" tabindex="0" aria-label="Nodes">
-    <table class="numbers sums">
-      <thead><tr>${HEADINGS.map((heading) => html`<th scope="col">${heading}</th>`)}</tr></thead>
-      <tbody>${nodes.map((node) => row(node.overview.node, [node]))}</tbody>
-      ${nodes.length > 1 && html`<tfoot>${row('Total', nodes)}</tfoot>`}
-    </table>
-  </section>`;
+  return html`<details class="card" open=${isOpen}>
+    <summary><strong>The figures of each node</strong></summary>
+    <section class="scroll" tabindex="0" aria-label="Nodes">
+      <table class="numbers sums">
+        <thead><tr>${HEADINGS.map((heading) => html`<th scope="col">${heading}</th>`)}</tr></thead>
+        <tbody>${nodes.map((node) => row(node.overview.node, [node]))}</tbody>
+        ${nodes.length > 1 && html`<tfoot>${row('Total', nodes)}</tfoot>`}
+      </table>
+    </section>
+  </details>`;
 }

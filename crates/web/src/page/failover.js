@@ -10,10 +10,10 @@ import {Notice} from './show.js';
 /** @typedef {Schemas['failover']} Answer */
 /** @typedef {Answer['nodes'][number]['ha']} Takeover */
 
-/** @param {{takeover: Takeover}} props */
-function Cell({takeover: {answer, text, guests, memory_mib: memory}}) {
+/** @param {{label: string, takeover: Takeover}} props */
+function Cell({label, takeover: {answer, text, guests, memory_mib: memory}}) {
   const [, words, reason] = /^([^:]*):? ?(.*)/.exec(text) ?? [];
-  return html`<td><span class="verdict ${answer}">${words}</span> ${reason} <span class="soft">${counted(guests, 'guest')}, ${mib(memory)}</span></td>`;
+  return html`<td data-label=${label}><span class="verdict ${answer}">${words}</span> ${reason} <span class="soft">${counted(guests, 'guest')}, ${mib(memory)}</span></td>`;
 }
 
 /** @param {{failover: Answer, guests: Guest[]}} props */
@@ -36,11 +36,11 @@ export function Failover({failover: {nodes, ha_guests: ha, summary, notes}, gues
       ${remedy(smaller, `${optIn.length ? 'Also' : `${goal},`} give ${counted(smaller.length, 'guest')} the size that would do.`, 'rightsize')}
     <//>
     <table class="numbers">
-      <thead><tr><th scope="col">Without</th>${ha > 0 && html`<th scope="col">Its HA guests fit</th>`}<th scope="col">All its guests fit</th></tr></thead>
+      <thead><tr><th scope="col">Lost node</th>${ha > 0 && html`<th scope="col">Do its HA guests fit?</th>`}<th scope="col">Do all its guests fit?</th></tr></thead>
       <tbody>
         ${nodes.map((loss) => html`<tr key=${loss.node}>
           <th scope="row"><strong>${loss.node}</strong>${!loss.online && html` <span class="tag">offline</span>`}</th>
-          ${ha > 0 && html`<${Cell} takeover=${loss.ha} />`}<${Cell} takeover=${loss.all} />
+          ${ha > 0 && html`<${Cell} label="HA guests" takeover=${loss.ha} />`}<${Cell} label="All guests" takeover=${loss.all} />
         </tr>`)}
       </tbody>
     </table>

@@ -47,12 +47,12 @@ export function Guest({vm, guest, query, live}) {
         ${may.has('release') &&
         html`<section class="card">
           <h2>Stop managing it</h2>
-          <p class="soft">Puts the VM's own settings back and takes its tag off.</p>
+          <p class="soft">Puts the owner's size back, and removes the tag.</p>
           <${Order}
             label="Release"
             kind="danger"
             path=${`${place(vm)}/release`}
-            confirm=${`${sentence(named(vm))} (${vm.name}) gets its own settings back, and the agent stops managing it.`}
+            confirm=${`${sentence(named(vm))} (${vm.name}) gets its owner's size back, and the agent stops managing it.`}
             answerText=${({commands, removed_tags: tags}) => `Released${commands.length ? `: ${commands.join('; ')}` : ''}${tags?.length ? `; removed tags: ${tags.join(', ')}` : ''}`}
             after=${live.refresh}
           />

@@ -102,7 +102,8 @@ export const Failure = ({problem}) => problem && html`<${Notice} kind="bad"><${T
  */
 export function TextWithCommands({text}) {
   const parts = text.split(/`([^`]+)`|((?:qm|pct|pvesh) set .+)$/);
-  return parts.map((part, index) => part && (index % 3 ? html`<${Command} line=${part} />` : part));
+  const code = (part) => (part.includes(' ') ? html`<${Command} line=${part} />` : html`<code>${part}</code>`);
+  return parts.map((part, index) => part && (index % 3 ? code(part) : part));
 }
 
 /** A command line with a button that copies it. */

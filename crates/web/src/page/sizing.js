@@ -41,7 +41,7 @@ const restore = (guest, resources, dry_run = false) => resize(guest, 'DELETE', {
 export const SET_SIZE = {
   button: (count) => (count ? `Set ${count === 1 ? '1 size' : `${count} sizes`}` : 'Set this size'),
   title: (guests) => `Set the size of ${guests}`,
-  effect: 'Each guest gets the size that would do as its own, whether it is managed or not. No guest is restarted, and none loses memory that it uses.',
+  effect: 'The size that would do becomes the owner\'s size of each guest, whether it is managed or not. No guest is restarted, and none loses memory that it uses.',
   suits: (guest) => advised(guest).length > 0,
   isLeftOut: (guest) => RESOURCES.some((resource) => noAdvice(guest, resource)),
   async preview(guest) {
@@ -64,7 +64,7 @@ export const SET_SIZE = {
 export const UNDO_SIZE = {
   button: (count) => (count ? `Undo ${count === 1 ? '1 size' : `${count} sizes`}` : 'Undo the size'),
   title: (guests) => `Undo the size of ${guests}`,
-  effect: 'Each guest gets the size back that it had before "Set this size" or `vm-autoscale rightsize`. No guest is restarted.',
+  effect: 'Each guest gets the size back that it had before "Set this size". No guest is restarted.',
   suits: (guest) => resized(guest).length > 0,
   async preview(guest) {
     const {changed, step} = await restore(guest, resized(guest), true);
@@ -79,7 +79,7 @@ const FIELDS = {cpu: {unit: 'cores', size: 1, factor: 2}, memory: {unit: 'GiB', 
 function maximum(guest, resource, input) {
   const {size, factor} = FIELDS[resource];
   const proposed = isTight(guest) ? guest[resource].grow_to : (guest[resource].configured ?? 0) * factor;
-  return input[resource] ?? (proposed ? String(proposed / size) : '');
+  return input[resource] ?? (proposed && proposed > (guest.state?.[resource].max ?? 0) ? String(proposed / size) : '');
 }
 
 /** Whether the report proposes a higher maximum. @param {Guest} guest */
@@ -145,7 +145,8 @@ export const GROW = {
       }));
     /** @type {Schemas['manage']} */
     const plan = await send(guest, 'manage', {...limitsWith({}), prepare: true, dry_run: true});
-    if (!named.some((resource) => plan.reach?.[resource])) return {kind: 'warn', text: 'Enter a maximum above the size of the guest.'};
+    const isAbove = (/** @type {Resource} */ resource) => plan.reach?.[resource];
+    if (!named.every(isAbove) || !RESOURCES.some(isAbove)) return {kind: 'warn', text: "Enter a maximum above the owner's size."};
     // A limit replaces both ends of the earlier one.
     const limits = limitsWith(plan.earlier_limits);
     /** @returns {Promise<Step>} */
@@ -156,7 +157,8 @@ export const GROW = {
       return {kind: warnings.length ? 'warn' : 'good', text: `${reach(done)} ${sentences(...warnings)}`, undo: () => undoGrowth(guest, done, limits)};
     };
     const {command, costs = [], warnings = []} = plan.preparation ?? {};
-    const remarks = sentences(...(plan.reach?.not_advised ?? []), ...costs, ...warnings);
-    return {kind: 'info', text: reach(plan), note: `${command ? `\`${command}\` ` : ''}${remarks}`, run};
+    const isDue = named.length || command || !guest.managed;
+    const note = sentences(...(plan.reach?.not_advised ?? []), ...warnings, !isDue && 'nothing to change');
+    return {kind: 'info', text: reach(plan), note, details: command ? `\`${command}\` ${sentences(...costs)}` : undefined, run: isDue ? run : undefined};
   },
 };
