@@ -138,6 +138,7 @@ fn a_node_that_cannot_be_lost_shows_in_the_report_and_the_metrics_and_is_one_war
     };
     let node = Node::shaped(three_nodes, [Vm::new(101).cores(8).without("tags")]);
     busy_pair(&node);
+    node.write_config("");
     let daemon = node.daemon();
     let warning =
         "the cluster cannot lose pve1. For the HA guests of pve1: too few CPUs for a guest";
