@@ -133,8 +133,11 @@ impl NodeMemory {
             untouched += promised;
             growing += growth;
             if is_starting(vm) {
-                starting += (promised - growth - only_during_boot(vm)).max(Size::ZERO);
-                being_freed += release;
+                let untouched = (promised - growth).max(Size::ZERO);
+                let left_out = untouched.min(only_during_boot(vm));
+                starting += untouched - left_out;
+                // A shrink cannot free the memory that does not count as used.
+                being_freed += (release - left_out).max(Size::ZERO);
             } else if is_filling(vm, state, now) {
                 grown += (promised - growth).max(Size::ZERO);
                 being_freed += release;

@@ -54,7 +54,7 @@ impl Loss {
             is_packed: true,
             memory: 0,
             guests,
-            caches_fill_at: 0,
+            caches_fill_at: if at < 3600 { 0 } else { 3700 },
             cache_speed: rng.i64(20..=60),
             events,
             last_commands: [Command::Release, Command::Undo],

@@ -104,6 +104,22 @@ fn a_linux_vm_that_boots_counts_only_with_its_balloon() {
 }
 
 #[test]
+fn the_shrink_of_a_vm_that_boots_does_not_free_its_untouched_memory_twice() {
+    let mut node = just_fitting();
+    node.touched[0] = GIB;
+    set_uptime(&mut node, 101, 20);
+    node.story.snapshot.host.demand.starting = Mib::gib(4);
+    let vm = node.story.vm(101);
+    vm.memory.balloon.actual = Reading::known(Mib::gib(16), NOW, Source::Qemu);
+    vm.running_changes.push(RunningChange {
+        lever: Lever::Balloon,
+        from: Amount::Memory(Mib::gib(16)),
+        to: Amount::Memory(Mib::gib(8)),
+    });
+    assert_eq!(cause(&node.step().changes), ReclaimCause::Start);
+}
+
+#[test]
 fn headroom_leaves_the_memory_that_another_vm_has_just_got() {
     let mut node = packed();
     node.story.snapshot.cluster.quorate = Reading::known(false, NOW, Source::Proc);
