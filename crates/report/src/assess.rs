@@ -198,7 +198,10 @@ fn next_commands(guest: &GuestNeed, config: &VmConfig, now: Moment) -> Vec<NextC
     let own = |command: &str| format!("vm-autoscale {command} {id}");
 
     if !guest.starved_after_rightsize(now).is_empty() {
-        offer(own("rightsize") + " --undo", "Bring the earlier size back");
+        offer(
+            own("rightsize") + " --undo",
+            "The guest needs more than rightsize gave it. Bring the earlier size back",
+        );
     }
     if let Some(command) = guest.grow_command() {
         offer(command, "Let the guest grow when it needs more");

@@ -126,6 +126,19 @@ impl Observed {
         let is_for_cache = matches!(lasting[..], [sign] if sign.kind == SignKind::CacheMisses);
         need.grow_to = (grows && !is_in_reach && !is_for_cache).then_some(size);
 
+        // The next start, also after a crash, would give the guest less than it needs by now.
+        if !grows
+            && self
+                .sizes
+                .staged
+                .is_some_and(|staged| staged < own.min(least))
+        {
+            need.advised = Some(match need.verdict {
+                SizeVerdict::Oversized => size,
+                _ => own,
+            });
+            return;
+        }
         let changes = grows || need.verdict == SizeVerdict::Oversized;
         need.no_advice = match self.sizes.staged {
             Some(staged) if changes && staged >= size && (grows || staged < own) => {
@@ -170,7 +183,12 @@ impl Observed {
         let past = spans.reduce(f64::max);
         match self.resource {
             // The present reading covers seconds, not a minute.
-            Resource::Cpu => past.or(self.now),
+            Resource::Cpu if self.managed => past.or(self.now),
+            // Earlier releases rounded the usage of an incomplete minute up.
+            Resource::Cpu => {
+                let sizes = self.past.spans.iter().map(|span| span.has.ceil());
+                Some(past.or(self.now)?.min(sizes.fold(self.sizes.has, f64::max)))
+            }
             Resource::Memory => {
                 let measured = past.into_iter().chain(self.now).reduce(f64::max)?;
                 let unseen = self.kills().map(|kill| kill.size);

@@ -142,6 +142,13 @@ fn a_full_minute_keeps_the_size_and_full_hours_are_starvation() {
 }
 
 #[test]
+fn a_full_guest_has_no_peak_above_its_cores() {
+    let mut case = case(PLAIN, 4.0, 5000);
+    case.cpu[9].peak = 4.1;
+    assert_eq!(case.assess().cpu.size, Some(8.0));
+}
+
+#[test]
 fn a_shortage_that_began_half_an_hour_ago_counts() {
     let mut case = case(PLAIN, 1.5, 5000);
     case.reading.cpu_need = Some(Cores::whole(4));

@@ -57,6 +57,13 @@ pub fn summary(report: &NeedReport) -> Vec<String> {
     if totals.starved > NAMED {
         lines = vec![format!("{} guests are starved.", totals.starved)];
     }
+    lines.extend(report.guests.iter().filter_map(|guest| {
+        guest.starved_after_rightsize(report.at).first()?;
+        Some(format!(
+            "{} {} needs more than rightsize gave it: `vm-autoscale rightsize {1} --undo`",
+            guest.kind, guest.vmid
+        ))
+    }));
     let tight = report
         .guests
         .iter()
@@ -117,11 +124,11 @@ pub fn gain(freed: Mib, live: Mib) -> String {
         _ if freed == Mib::ZERO => {
             return "That frees 0 GiB today: none of that memory is occupied yet.".to_owned();
         }
-        Mib::ZERO => "after a power cycle".to_owned(),
-        _ if live == freed => "all of it live".to_owned(),
-        _ => format!("{} of it live", gib(live)),
+        Mib::ZERO => ", after a power cycle".to_owned(),
+        _ if live == freed => ". Managed VMs can lend all of it live".to_owned(),
+        _ => format!(". Managed VMs can lend {} live", gib(live)),
     };
-    format!("That frees {} of occupied memory, {how}.", gib(freed))
+    format!("That frees {} of occupied memory{how}.", gib(freed))
 }
 
 /// `12.5 GiB`.

@@ -37,6 +37,7 @@ fn unmanaged(id: u32) -> Vm {
         .cores(4)
         .vcpus(4)
         .memory(4096)
+        .balloon(4096)
         .cpu(0.5)
         .uses_memory(1000.0)
 }
@@ -88,7 +89,8 @@ fn the_first_report_of_an_ordinary_node_fits_a_screen_and_changes_nothing() {
         screens.lines().all(|line| line.chars().count() <= 80),
         "{screens}"
     );
-    insta::assert_snapshot!("fleet", screens);
+    let (_, day) = screens.split_once("provisional until ").unwrap();
+    insta::assert_snapshot!("fleet", screens.replace(&day[..10], "YYYY-MM-DD"));
     assert_eq!(node.read("report.html").matches("<details").count(), 19);
     assert_eq!(files(&node.path("etc/pve")), before);
     assert!(node.commands().iter().all(|argv| argv[1] == "get"));
@@ -183,11 +185,8 @@ fn the_report_of_a_cluster_names_the_nodes_that_do_not_answer() {
     }
     let one = report(&node, &["201", "--cluster"]).succeeded();
     assert!(one.stdout.contains("on pve2: oversized"), "{one:?}");
-    let refused = report(&node, &["201"]);
-    assert!(
-        refused.code == Some(1) && refused.stderr.contains("is on node pve2"),
-        "{refused:?}"
-    );
+    let there = report(&node, &["201"]).succeeded();
+    assert!(there.stdout.contains("on pve2: oversized"), "{there:?}");
 }
 
 #[test]
@@ -250,7 +249,6 @@ fn the_agent_samples_unmanaged_guests_without_billing_them_unless_that_is_off() 
         (0.3..0.7).contains(&need("cpu")) && (1000.0..1400.0).contains(&need("memory")),
         "{series}"
     );
-    on.agent(["trends", "101"]).succeeded();
     assert_eq!(
         [samples(&on, "102").code, samples(&off, "101").code],
         [Some(1); 2]
@@ -263,6 +261,12 @@ fn the_agent_samples_unmanaged_guests_without_billing_them_unless_that_is_off() 
     billed.dedup();
     assert_eq!(billed, ["core_hours,gib_hours", "0.000,0.000"], "{ledger}");
     assert_eq!((on.conf(101), on.commands().len()), (config, 0));
+
+    // `trends` names the size of the report, which knows that this system needs 4 GiB.
+    on.set_conf(101, "ostype", Some("win11"));
+    let trends = on.agent(["trends", "101", "--output-format", "json"]);
+    let size = &trends.succeeded().json()["memory"]["fixed_size"]["for_all"];
+    assert_eq!([size, &guests(&on)[&101]["memory"]["size"]], [4096.0; 2]);
 }
 
 #[test]

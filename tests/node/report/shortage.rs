@@ -23,7 +23,11 @@ fn starved(node: &Node, daemon: &Daemon) -> [Option<bool>; 5] {
 
 #[test]
 fn a_full_cache_with_steady_reads_starves_on_every_screen_and_then_forbids_a_cut() {
-    let vm = Vm::new(101).memory(8192).cpu(0.2).uses_memory(900.0);
+    let vm = Vm::new(101)
+        .memory(8192)
+        .balloon(8192)
+        .cpu(0.2)
+        .uses_memory(900.0);
     let node = Node::with([vm.load(|load| {
         (load.files_mib, load.reads_mib_per_s) = (20_000.0, 400.0);
     })]);
@@ -31,7 +35,7 @@ fn a_full_cache_with_steady_reads_starves_on_every_screen_and_then_forbids_a_cut
     let daemon = node.daemon();
     let long = Duration::from_secs(180);
     eventually_within(long, "the agent sees the reads", || {
-        node.agent(["status"]).stdout.contains("starved of memory")
+        node.agent(["status"]).stdout.contains("starved")
     });
     eventually_within(long, "all say starved", || {
         starved(&node, &daemon) == [Some(true); 5]

@@ -125,8 +125,9 @@ impl Usage {
 
     /// Converts sums over milliseconds to sums over seconds. Less than half a second counts as unknown.
     fn in_seconds(self) -> Self {
-        let round = |ms: i64| (ms + 500) / 1000;
-        let seconds = round(self.seconds);
+        let (ms, seconds) = (self.seconds, (self.seconds + 500) / 1000);
+        // The sums cover the rounded time, so that their means stay true.
+        let round = |sum: i64| (sum * seconds + ms / 2) / ms;
         if seconds == 0 {
             return Self::default();
         }

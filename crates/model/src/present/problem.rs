@@ -190,14 +190,14 @@ impl GuestNeed {
         let (resource, cut) = *self.starved_after_rightsize(now).first()?;
         let (guest, vm) = (self.kind.noun(), self.vmid);
         let [from, to] = [cut.from, cut.to].map(|size| resource.amount(size));
-        let did = if cut.staged {
-            "has staged a cut"
-        } else {
-            "cut it"
+        let what = match cut.staged {
+            true => format!(
+                "would be starved of {resource} after its next start: `rightsize` has staged a cut"
+            ),
+            false => format!("is starved of {resource}, and `rightsize` cut it"),
         };
         Some(format!(
-            "the {guest} is starved of {resource}, and `rightsize` {did} from {from} to {to}; \
-             `vm-autoscale rightsize {vm} --undo` brings the earlier size back"
+            "the {guest} {what} from {from} to {to}; `vm-autoscale rightsize {vm} --undo` brings the earlier size back"
         ))
     }
 }

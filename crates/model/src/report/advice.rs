@@ -5,7 +5,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{GuestNeed, ResourceNeed, SizeVerdict};
+use super::{GuestNeed, ResourceNeed, SizeVerdict, is_full};
 use crate::{Amount, GuestKind, Mib, Moment, Resource, VmId};
 
 /// The evidence that a smaller size needs. A day misses the peaks of the other days of the week.
@@ -76,14 +76,21 @@ impl ResourceNeed {
 }
 
 impl GuestNeed {
-    /// The resources that `rightsize` has reduced in the month before `now`, and of which the guest is starved.
+    /// The resources that `rightsize` has reduced in the month before `now`, and of which the guest is starved. A cut that
+    /// waits for a power cycle also counts if the guest would be starved after it.
     pub fn starved_after_rightsize(&self, now: Moment) -> Vec<(Resource, Resized)> {
-        let recent = self
-            .rightsized
-            .filter(|done| now.since(done.at) <= RIGHTSIZE_WATCHED);
         let regretted = |resource| {
-            let cut = recent?.resource(resource).filter(|it| it.to < it.from)?;
-            (self.resource(resource).is_starved()).then_some((resource, cut))
+            let (done, need) = (self.rightsized?, self.resource(resource));
+            let cut = done.resource(resource).filter(|it| it.to < it.from)?;
+            let is_outgrown = need
+                .peak
+                .is_some_and(|peak| is_full(resource, peak, cut.to))
+                || need.signs.iter().any(|sign| sign.size >= cut.to);
+            let is_regretted = match cut.staged {
+                true => need.is_starved() || is_outgrown,
+                false => need.is_starved() && now.since(done.at) <= RIGHTSIZE_WATCHED,
+            };
+            is_regretted.then_some((resource, cut))
         };
         Resource::ALL.into_iter().filter_map(regretted).collect()
     }

@@ -128,6 +128,13 @@ fn a_staged_size_is_not_advised_again_and_a_starved_guest_gets_the_undo() {
         "the peak has risen"
     );
 
+    assert_eq!(waits.commands()[0], "rightsize 101 --undo");
+    waits.memory[9].peak = 5000.0;
+    let guest = waits.assess();
+    assert_eq!((guest.verdict, guest.memory.advised), (Fits, Some(8192.0)));
+    let problem = guest.rightsize_problem(quarter(9 * WEEK)).unwrap();
+    assert!(problem.contains("after its next start"), "{problem}");
+
     let mut starved = case(PLAIN, 1.5, 8100);
     starved.rightsized = cut(16_384.0, 8192.0, false);
     assert_eq!(starved.commands()[0], "rightsize 101 --undo");
