@@ -12,7 +12,7 @@
 # memory. A shortage of memory and the end of a change cause an earlier decision.
 check_interval: 1s
 
-# Whether the agent keeps a hidden line with the original sizes in the notes of each guest that it has changed. Without
+# Whether the agent keeps a hidden line with the owner's size in the notes of each guest that it has changed. Without
 # the line, a clone, a template, or a backup that is restored with another VMID can keep the agent's sizes as its own.
 # With false, the agent removes its line at the next change or release of the guest.
 record_in_notes: true
@@ -121,8 +121,8 @@ profiles:
       down: 5m
 
     # The maximum number of changes of a resource of a VM: 2 to 96, or unlimited. The last change is reserved for
-    # growth, and gives the VM at least its original size. The limit does not apply to the growth of a guest that is
-    # short of memory, throttled by its CPU limit, or below its minimum or its original size.
+    # growth, and gives the VM at least its owner's size. The limit does not apply to the growth of a guest that is
+    # short of memory, throttled by its CPU limit, or below its minimum or its owner's size.
     changes:
       # In any hour.
       per_hour: unlimited
@@ -219,7 +219,7 @@ profiles:
       # The minimum number of cores, 0.1 to 4096. Default: 1.
       min: 2
       # The maximum number of cores, 0.1 to 4096. Default: the VM's sockets x cores. A VM with more cores shrinks to the
-      # maximum only as its need allows. Each minimum and maximum can also be a share of the guest's own size: 200%.
+      # maximum only as its need allows. Each minimum and maximum can also be a share of the owner's size: 200%.
       max: 16
     memory:
       # The minimum memory. Default: a quarter of the VM's "memory", at least 1 GiB and at least the VM's "balloon".

@@ -25,7 +25,7 @@ use vm_autoscale_model::{GuestKind, VmId};
 use vm_autoscale_record::logging;
 
 const AFTER_HELP: &str = "The emergency stop is `vm-autoscale pause`, then `vm-autoscale release --all`. A guest stays \
-    released until `vm-autoscale manage`, also if select.vms has it. The settings of `prepare` stay. A VM whose own size \
+    released until `vm-autoscale manage`, also if select.vms has it. The settings of `prepare` stay. A VM whose owner's size \
     does not fit into the node stays managed until there is room; the exit code is then 3.";
 
 #[derive(Debug, clap::Args)]

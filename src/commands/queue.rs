@@ -24,7 +24,7 @@ pub(super) type Reply = oneshot::Sender<Result<Answer, ApiProblem>>;
 /// The next step of a command, which the daemon runs between two ticks.
 pub(crate) type Step = Box<dyn FnOnce(&mut dyn Daemon) + Send>;
 
-/// Whether the last decision knew the effect of the command with this answer.
+/// Whether the last tick reflects the command with this answer.
 type IsShown = fn(&dyn Daemon, &Answer) -> bool;
 
 struct HeldAnswer {

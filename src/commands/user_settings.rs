@@ -267,7 +267,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use vm_autoscale_model::REMEMBERED;
+    use vm_autoscale_model::KEY_LIFETIME;
 
     const NOW: Moment = Moment::from_millis(1_800_000_000_000);
 
@@ -291,8 +291,11 @@ mod tests {
         let there = elsewhere(&settings);
         assert!(!there.is_empty(), "the file stays without a valid hint");
         let known = |at| is_known(&there.valid_at(at), first.as_ref());
-        assert_eq!(known(NOW + REMEMBERED), Ok(true));
-        assert_eq!(known(NOW + REMEMBERED + Duration::from_secs(1)), Ok(false));
+        assert_eq!(known(NOW + KEY_LIFETIME), Ok(true));
+        assert_eq!(
+            known(NOW + KEY_LIFETIME + Duration::from_secs(1)),
+            Ok(false)
+        );
         let other = is_known(&there, key("build 7", "[]").as_ref());
         assert_eq!(other.unwrap_err().code, ProblemCode::Conflict);
     }

@@ -13,7 +13,7 @@ use vm_autoscale_model::{
 };
 
 /// The number of ticks for the mean and the longest duration: ten minutes at one tick per second.
-const REMEMBERED: usize = 600;
+const RECENT_TICKS: usize = 600;
 /// The largest length of the reason of a failure, in characters.
 const WHY_MAX: usize = 200;
 
@@ -62,7 +62,7 @@ impl TickMeter {
         self.missed += u64::try_from(missed).unwrap_or(u64::MAX);
         self.count += 1;
         let took = began.elapsed();
-        self.last.truncate(REMEMBERED - 1);
+        self.last.truncate(RECENT_TICKS - 1);
         self.last.push_front(took);
         self.total += took;
         self.within[TICK_LIMITS.partition_point(|limit| *limit < took)] += 1;

@@ -60,8 +60,8 @@ pub(super) async fn add(
                     .map(|command| {
                         let kind = config.kind();
                         format!(
-                            "{kind} {vm}: its notes record larger original sizes; if they \
-                         are right, this command restores them: `{command}`"
+                            "{kind} {vm}: its notes record a larger owner's size; if that \
+                         is right, this command restores it: `{command}`"
                         )
                     })
                     .map(of_guest),

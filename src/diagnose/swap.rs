@@ -30,7 +30,7 @@ pub(super) fn packed_without_swap(layout: &Layout, node: &NodeName) -> Option<Fi
         |vm: &OwnedConfig| vm.config.owner_settings().most_memory() < vm.owner.most_memory();
     (sizes > total && vms.iter().any(is_reduced)).then(|| {
         let text = format!(
-            "the running VMs have {sizes} at their own sizes, and the node has {total} and no swap: if they take memory faster \
+            "the running VMs have {sizes} at their owners' sizes, and the node has {total} and no swap: if they take memory faster \
              than others give way, the OOM killer ends a VM. `apt install zram-tools` adds compressed swap; see \
              /usr/share/doc/vm-autoscale/docs/troubleshooting.md"
         );

@@ -6,10 +6,15 @@ use super::parse::{Entry, Node, Value};
 /// Merges `own` over `below`. Sections are merged. Values, lists, windows and the sections for which
 /// [`NotifySection::is_one_value`] is true are replaced as a whole.
 pub(super) fn merge_over<N: NotifySection>(own: Node, below: Node) -> Node {
-    merged(own, below, &[], &is_one::<N>)
+    merged(own, below, &[], &is_replaced_whole::<N>)
 }
 
-fn merged(own: Node, below: Node, path: &[&str], is_one: &dyn Fn(&[&str]) -> bool) -> Node {
+fn merged(
+    own: Node,
+    below: Node,
+    path: &[&str],
+    is_replaced_whole: &dyn Fn(&[&str]) -> bool,
+) -> Node {
     // If all keys of a section are commented out, the section sets nothing.
     if own.value == Value::Null {
         return match below.value {
@@ -17,7 +22,7 @@ fn merged(own: Node, below: Node, path: &[&str], is_one: &dyn Fn(&[&str]) -> boo
             _ => own,
         };
     }
-    if is_one(path) {
+    if is_replaced_whole(path) {
         return own;
     }
     let (Value::Map(entries), Value::Map(mut rest)) = (own.value.clone(), below.value) else {
@@ -28,7 +33,7 @@ fn merged(own: Node, below: Node, path: &[&str], is_one: &dyn Fn(&[&str]) -> boo
         if let Some(at) = rest.iter().position(|below| below.key == entry.key) {
             let below = rest.remove(at);
             let path: Vec<&str> = path.iter().copied().chain([entry.key.as_str()]).collect();
-            entry.value = merged(entry.value, below.value, &path, is_one);
+            entry.value = merged(entry.value, below.value, &path, is_replaced_whole);
         }
         all.push(entry);
     }
@@ -40,7 +45,7 @@ fn merged(own: Node, below: Node, path: &[&str], is_one: &dyn Fn(&[&str]) -> boo
 }
 
 /// Whether the value at `path` is replaced as a whole.
-fn is_one<N: NotifySection>(path: &[&str]) -> bool {
+fn is_replaced_whole<N: NotifySection>(path: &[&str]) -> bool {
     match path {
         ["profiles" | "vms", _, "schedule", _] => true,
         ["notify", below @ ..] => N::is_one_value(below),

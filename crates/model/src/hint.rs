@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{Actor, Amount, Moment, Resource, VmId};
 
 /// The time for which the agent recognises a copy of a request for a hint.
-pub const REMEMBERED: Duration = Duration::from_secs(24 * 3600);
+pub const KEY_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 /// The longest duration of a hint. Limits can last longer.
 pub const LONGEST_HINT: Duration = Duration::from_secs(24 * 3600);
 

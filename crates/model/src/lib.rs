@@ -80,7 +80,7 @@ pub use figures::{
 pub use finding::{Finding, Subject, Viewer};
 pub use format::{DecodeError, Format, Stored, UnknownFormat};
 pub use guest_kind::GuestKind;
-pub use hint::{Hint, LONGEST_HINT, REMEMBERED, RequestKey};
+pub use hint::{Hint, KEY_LIFETIME, LONGEST_HINT, RequestKey};
 pub use hook::Hook;
 pub use identity::Identity;
 pub use ids::{InvalidId, NodeName, VmId, VmName, sanitize, with_causes};

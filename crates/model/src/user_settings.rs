@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Actor, AdminLimits, Amount, Cores, Hint, Mib, Moment, REMEMBERED, RequestKey, VmSettings,
+    Actor, AdminLimits, Amount, Cores, Hint, KEY_LIFETIME, Mib, Moment, RequestKey, VmSettings,
 };
 
 /// A range of sizes. Both ends belong to it.
@@ -110,7 +110,7 @@ pub struct UserSettings {
     /// The limits. Some can have ended.
     #[serde(default)]
     pub limits: UserLimits,
-    /// The requests for hints that had a key, oldest first, with their time. Some can be older than [`REMEMBERED`].
+    /// The requests for hints that had a key, oldest first, with their time. Some can be older than [`KEY_LIFETIME`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub requests: Vec<(Moment, RequestKey)>,
 }
@@ -170,7 +170,7 @@ impl UserSettings {
         let mut valid = self.clone();
         valid.hints.retain(|hint| hint.until > now);
         valid.limits = self.limits.valid_at(now);
-        (valid.requests).retain(|(at, _)| now.since(*at) <= REMEMBERED);
+        (valid.requests).retain(|(at, _)| now.since(*at) <= KEY_LIFETIME);
         valid
     }
 

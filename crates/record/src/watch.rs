@@ -28,7 +28,7 @@ const KILLS_EVERY: Duration = Duration::from_secs(60);
 const SUSTAINED: Duration = Duration::from_secs(60);
 /// The time that a VM must be unmeasurable before it is reported: longer than a start, a stop or a migration takes.
 const UNMEASURED: Duration = Duration::from_secs(20);
-/// The time that a VM must miss its original size before it is reported. A short backup is no problem.
+/// The time that a VM must miss its owner's size before it is reported. A short backup is no problem.
 const KEPT_SMALL: Duration = Duration::from_secs(600);
 /// If a problem returns within this time after its end, it counts as recurring. A recurring problem ends only after it
 /// was absent for as long.
@@ -149,7 +149,7 @@ impl ProblemTracker {
         // Report each problem once, after it has lasted long enough.
         let is_paused = snapshot.cluster.pause.is_some();
         for (what, (vm, kind)) in found {
-            // The problem of a guest can become one of the node.
+            // A guest problem can turn into a node problem.
             if let (None, Some(problem)) = (&vm, self.problems.get_mut(&what)) {
                 problem.vm = None;
             }

@@ -17,7 +17,7 @@ pub(super) const CHANGE_COST: f64 = 10.0;
 /// The cost of a file of the page, of which one visit loads about 25.
 pub(super) const FILE_COST: f64 = 0.25;
 /// From this number of addresses on, those with no connection and a full allowance of requests are deleted.
-const REMEMBERED: usize = 4096;
+const MAX_CLIENTS: usize = 4096;
 
 /// The addresses that are connected or were connected recently.
 #[derive(Default)]
@@ -50,7 +50,7 @@ impl Visitors {
         let from = group(from);
         let now = Instant::now();
         let mut all = self.all();
-        if all.len() >= REMEMBERED {
+        if all.len() >= MAX_CLIENTS {
             all.retain(|_, one| one.connections > 0 || one.remaining_at(now) < BURST);
         }
         if all.values().map(|one| one.connections).sum::<usize>() >= CONNECTIONS {

@@ -16,10 +16,10 @@ pub(super) fn advice(layout: &Layout, waiting: &[VmId], is_offline: bool) -> Str
         shortfall(&files, &node, reserve, &sizes, &vms)
     });
     let (subject, size, them) = match waiting {
-        [vm] => (format!("VM {vm} is"), "its own size", "it"),
+        [vm] => (format!("VM {vm} is"), "its owner's size", "it"),
         _ => (
             format!("VMs {} are", words::ranges(waiting)),
-            "their own sizes",
+            "their owners' sizes",
             "them",
         ),
     };

@@ -68,7 +68,8 @@ pub(crate) async fn nothing_to_release(
     let larger = executor.restore_command_from_notes(vm).await?;
     let larger = larger.map(ReleaseWarning::LargerInNotes);
     let larger = larger.map_or(String::new(), |warning| format!("; {warning}"));
-    let why = format!("{kind} {vm} is not managed, and has no setting of an agent to restore{larger}");
+    let why =
+        format!("{kind} {vm} is not managed, and has no setting of an agent to restore{larger}");
     Ok(Some(why))
 }
 

@@ -31,7 +31,7 @@ const YES: Duration = Duration::from_secs(10);
 /// The time for which a rejected credential is rejected without a request to Proxmox VE.
 const NO: Duration = Duration::from_secs(5);
 /// The largest number of remembered answers.
-const REMEMBERED: usize = 10_000;
+const MAX_ANSWERS: usize = 10_000;
 /// The number of consecutive unanswered requests after which the agent reports a problem. Fewer can be a restart of
 /// pvedaemon.
 const SILENT: usize = 3;
@@ -306,7 +306,7 @@ impl Access {
         // Cache grants and refusals, but not a failure to get an answer.
         if !matches!(answer, Err(AccessError::Busy | AccessError::Silent(_))) {
             let mut answers = lock(&self.answers);
-            if answers.len() >= REMEMBERED {
+            if answers.len() >= MAX_ANSWERS {
                 answers.clear();
             }
             answers.insert(question, (Instant::now(), answer.clone()));

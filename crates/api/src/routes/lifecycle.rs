@@ -38,7 +38,7 @@ pub(super) fn routes() -> Vec<Route> {
             "guests/{kind}/{vmid}/release",
             Needs::Guest(&[CPU, MEMORY, "VM.Config.Options"]),
         )
-        .summary("Puts the guest's own settings back and stops managing it")
+        .summary("Puts the owner's size back and stops managing it")
         .daemon_checks(DaemonChecks::Tags)
         .action("release")
         .commands(Output::Printed("released"), release),

@@ -13,7 +13,7 @@ use super::SETTLES;
 
 /// The distance that the usage keeps from the limits of the outlook, as a share of the allocation: readings are rounded.
 const ROUNDING: f64 = 0.005;
-/// A policy can take a larger drop of memory usage, as a share of the allocation, for a killed program.
+/// A policy may mistake a larger drop of memory usage, as a share of the allocation, for an OOM kill.
 const LARGEST_DROP: f64 = 0.1;
 
 /// The conditions under which a VM keeps its size. Times are in milliseconds since the start of the history.

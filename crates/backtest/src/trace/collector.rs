@@ -114,7 +114,7 @@ impl<'a> Collector<'a> {
         })
     }
 
-    /// Gives the column `name` each role that it fits better than the columns before.
+    /// Gives the column `name` each role that it matches best so far.
     pub(super) fn offer(&mut self, name: &str) {
         if name.is_empty() || self.offered.contains(name) {
             return;

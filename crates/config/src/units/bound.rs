@@ -1,4 +1,4 @@
-//! Limits that are a size or a share of the guest's own size.
+//! Limits that are a size or a share of the owner's size.
 
 use super::{Scalar, ValueForm};
 use vm_autoscale_model::{Bound, Share};

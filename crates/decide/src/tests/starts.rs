@@ -28,7 +28,7 @@ fn a_vm_that_is_started_with_a_reduced_size_gets_its_own_back_first() {
     }
     let text = story.reason(101, Resource::Cpu).to_string();
     assert!(
-        text.starts_with("the VM was just started, so it grows towards its original size"),
+        text.starts_with("the VM was just started, so it grows towards its owner's size"),
         "{text}"
     );
     let given: Vec<Amount> = story

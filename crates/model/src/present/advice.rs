@@ -55,7 +55,7 @@ pub fn advice(event: &Event) -> String {
             "`vm-autoscale status --cluster` shows every node with its agent, and every VM.".to_owned()
         }
         EventKind::Weekly(_) => "`vm-autoscale report --cluster` shows every guest.".to_owned(),
-        EventKind::Deselected { .. } => format!("`vm-autoscale release {vm}` restores the original settings."),
+        EventKind::Deselected { .. } => format!("`vm-autoscale release {vm}` restores the owner's size."),
         EventKind::Stopped { .. } => {
             "the agent changes no VM until it runs again: `systemctl start vm-autoscale`.".to_owned()
         }

@@ -49,7 +49,7 @@ impl EventKind {
             Self::BreakerOpened { lever, .. } => {
                 format!("changes of {} keep failing", lever.resource())
             }
-            Self::BaselineStored { .. } => "original settings stored".to_owned(),
+            Self::BaselineStored { .. } => "owner's size stored".to_owned(),
             Self::ByHand { .. } => "size changed by hand".to_owned(),
             Self::Released { .. } => "released".to_owned(),
             Self::Deselected { .. } => "opted out, but not released".to_owned(),

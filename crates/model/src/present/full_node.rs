@@ -32,11 +32,11 @@ pub fn resting_rule(reason: &Reason) -> Option<&'static str> {
         | Reason::GetsBack {
             original: Amount::Memory(_),
         } => Some(
-            "A VM goes below its original size only while the node needs the memory. It then keeps its peak of the last \
+            "A VM goes below its owner's size only while the node needs the memory. It then keeps its peak of the last \
              three hours plus headroom, and a share of the rest by priority. With `shrink: always`, it follows its need.",
         ),
         Reason::KeepsSize { .. } | Reason::Lends { .. } | Reason::GetsBack { .. } => Some(
-            "The guest grows when it needs more, and comes back to its original size. With `shrink: always`, it also \
+            "The guest grows when it needs more, and comes back to its owner's size. With `shrink: always`, it also \
              goes below that size.",
         ),
         _ => None,

@@ -25,7 +25,7 @@ impl fmt::Display for OutcomeCause {
             Self::ConfigUnreadable(why) => write!(f, "the guest's configuration is not readable: {why}"),
             Self::EarlierGuest => f.write_str("the shared data for this VMID belong to an earlier guest"),
             Self::OtherOwner(node) => write!(f, "the agent of node {node} manages the guest"),
-            Self::NotInBaseline(why) => write!(f, "the options were set, but not stored as original settings: {why}"),
+            Self::NotInBaseline(why) => write!(f, "the options were set, but not stored as the owner's size: {why}"),
             Self::Paused => f.write_str("this node was paused"),
             Self::PauseUnknown(file, why) => write!(f, "this node may be paused, because {} cannot be read: {why}", file.display()),
             Self::NoQuorum => Reason::NoQuorum.fmt(f),

@@ -126,11 +126,11 @@ pub fn kept_small(kind: GuestKind, verdict: &Verdict) -> Option<String> {
         | Reason::Fixed { .. }
         | Reason::NoLever { .. }
         | Reason::Unmeasured { .. } => {
-            format!("`vm-autoscale release {vm}` restores the original settings")
+            format!("`vm-autoscale release {vm}` restores the owner's size")
         }
         Reason::Paused { .. } => {
             format!(
-                "`vm-autoscale resume` ends the pause, and `vm-autoscale release {vm}` restores the original settings"
+                "`vm-autoscale resume` ends the pause, and `vm-autoscale release {vm}` restores the owner's size"
             )
         }
         Reason::Locked { .. } | Reason::GuestIgnores { .. } => {
@@ -146,7 +146,7 @@ pub fn kept_small(kind: GuestKind, verdict: &Verdict) -> Option<String> {
     };
     let (guest, reason) = (kind.noun(), reason.sentence(kind, None));
     Some(format!(
-        "the agent set the {guest}'s {resource} below its original size; the {guest} {need} more than {has}, but does not grow ({reason}); {remedy}"
+        "the agent set the {guest}'s {resource} below its owner's size; the {guest} {need} more than {has}, but does not grow ({reason}); {remedy}"
     ))
 }
 

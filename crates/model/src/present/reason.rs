@@ -79,7 +79,7 @@ impl Reason {
                 format!("uses {usage}, and its {waiters} wait for {waiting} more")
             }
             Self::ProgramKilled { need, counted: true } => {
-                format!("needs {need} now: the kernel has killed a program because memory ran out")
+                format!("needs {need} now: the OOM killer has ended a program")
             }
             Self::ProgramKilled { need, .. } => format!(
                 "needs {need}: its memory use dropped suddenly from nearly all of its allocation, as when the guest's \
@@ -89,10 +89,10 @@ impl Reason {
                 format!("the guest reads {reads} a second from its disks while its page cache is full")
             }
             Self::LastChange { why, per } => format!(
-                "{}; the {guest} grows towards its original size, because changes.per_{per} allows no further growth",
+                "{}; the {guest} grows towards its owner's size, because changes.per_{per} allows no further growth",
                 why.sentence(kind, now)
             ),
-            Self::JustStarted => format!("the {guest} was just started, so it grows towards its original size"),
+            Self::JustStarted => format!("the {guest} was just started, so it grows towards its owner's size"),
             Self::CutShort { why, wanted, by } => {
                 let asks = match why.as_ref() {
                     // This reason names the size itself.
@@ -147,7 +147,7 @@ impl Reason {
             }
             Self::GivesWay { enough, cause: Some(cause) } => format!("needs no more than {enough} now, and gives way: {cause}"),
             Self::GivesWay { enough, cause: None } => format!("needs no more than {enough} now, and gives way"),
-            Self::GetsBack { original } => format!("the node has room, so the guest grows towards its original {original}"),
+            Self::GetsBack { original } => format!("the node has room, so the guest grows towards its owner's size of {original}"),
             Self::Deflated => "the guest ran out of memory and took some from its balloon".to_owned(),
             Self::BelowThreshold { usage, low } => {
                 format!("usage {usage} is below the threshold of {low}")

@@ -20,7 +20,7 @@ impl fmt::Display for ReleaseWarning {
             Self::ModulesMissing { owner, why, command } => write!(f, "memory is not restored to {owner}: {why}; to try again: {command}"),
             Self::Refused { command, why } => write!(f, "Proxmox VE refuses `{command}`: {why}"),
             Self::Pending(vm, option) => write!(f, "{option} waits for a power cycle (qm reboot {vm}; a reboot inside the guest is not enough)"),
-            Self::LargerInNotes(command) => write!(f, "the notes of the guest record larger original sizes; if they are right, run `{command}`"),
+            Self::LargerInNotes(command) => write!(f, "the notes of the guest record a larger owner's size; if that is right, run `{command}`"),
             Self::UnknownLine(why) => f.write_str(why),
             Self::FaultyConfiguration(file) => write!(f, "{} cannot be used (see `vm-autoscale check-config`): the release does not remove a tag that only this file selects, and its select.vms can opt the guest in again", file.display()),
         }

@@ -42,7 +42,7 @@ pub fn cache_rule(reason: &Reason) -> Option<&'static str> {
     match reason.cause() {
         Reason::NotAutomatic { why, .. } => cache_rule(why),
         Reason::CacheTooSmall { .. } | Reason::KeepsCache { .. } | Reason::NoRoomForCache => Some(
-            "If the guest keeps reading from disk with a full page cache, the VM grows by half, up to its original size. \
+            "If the guest keeps reading from disk with a full page cache, the VM grows by half, up to its owner's size. \
              The VM keeps this memory for three hours after the last such reads, or for a day if they came within an \
              hour after a shrink. On a full node, idle caches of the same or a lower priority give way to it.",
         ),

@@ -86,7 +86,7 @@ fn obstacle(config: &VmConfig, size: Mib, wish: Mib) -> Option<String> {
     } else if config.is_auto_ballooned() {
         "auto-ballooning would give the VM all of a higher memory"
     } else if wish.0 > size.0.saturating_mul(MOST_TIMES) {
-        "the maximum is more than 4 times the VM's size, and the guest pays 1.6 % of its balloon"
+        "the maximum is more than 4 times the VM's size, and page structures cost the guest 1.6 % of the ballooned memory"
     } else if !can_start_larger(config, wish) {
         "it is unknown whether the VM starts with more memory, given its cpu and args"
     } else {

@@ -57,7 +57,7 @@ const OBSERVE: Obstacle = |_, profile| profile.mode = Mode::Observe;
 const OFF: Obstacle = |_, profile| profile.cpu.method = CpuMethod::Off;
 const NO_HOTPLUG: Obstacle = |vm, _| vm.can.vcpus = Capability::blocked_by("no CPU hotplug");
 const LOCK: Obstacle = |vm, _| vm.lock = Some("backup".to_owned());
-const REDUCED: &str = "CPU below its original size; the VM needs more than 2 cores";
+const REDUCED: &str = "CPU below its owner's size; the VM needs more than 2 cores";
 
 #[test]
 fn a_vm_that_stays_short_at_a_size_of_the_agent_is_reported_after_ten_minutes() {
@@ -81,14 +81,14 @@ fn the_agent_takes_no_blame_for_a_calm_vm_or_for_the_owners_size() {
     for case in cases {
         let mut node = Node::with_usage(2.0);
         node.events_after(OFF, 0, "");
-        assert_eq!(node.events_after(case, 30, "original size"), [""; 0]);
+        assert_eq!(node.events_after(case, 30, "owner's size"), [""; 0]);
     }
 }
 
 #[test]
 fn a_balloon_that_stays_inflated_in_a_silent_guest_is_reported() {
     let silent: Obstacle = |vm, _| vm.memory.need = Reading::unknown("no statistics");
-    let words = "memory below its original size; the VM may need more than 4 GiB";
+    let words = "memory below its owner's size; the VM may need more than 4 GiB";
     assert_eq!(
         Node::with_usage(1.0).events_after(silent, 11, words).len(),
         1
