@@ -71,7 +71,9 @@ fn size(daemon: &dyn Daemon, vm: Option<VmId>, memory: Option<Mib>) -> Result<Mi
             let why = || format!("guest {vm} has no readable configuration; name a size instead");
             let config = daemon.guests().config(vm);
             let config = config.ok_or_else(|| ApiProblem::new(ProblemCode::NotFound, why()))?;
-            config.next().memory
+            // A guest that migrates in or resumes keeps its size, and any other start applies the pending one (QemuServer.pm:
+            // vm_start_nolock).
+            config.memory.max(config.next().memory)
         }
         (None, None) => {
             let why = "name the guest (vmid) or the MiB (memory) for which to make room";

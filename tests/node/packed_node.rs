@@ -161,3 +161,13 @@ fn make_room_says_what_is_lacking_and_refuses_the_impossible() {
     assert_eq!(run.code, Some(3), "{run:?}");
     assert!(run.json()["lacks"].as_u64().unwrap() > GIB, "{run:?}");
 }
+
+#[test]
+fn make_room_counts_the_size_with_which_a_guest_migrates_although_a_smaller_one_is_pending() {
+    let node = Node::with([guest(101, 4, 128.0)]);
+    node.qm(["set", "101", "--memory", "1536"]).succeeded();
+    let _daemon = node.daemon();
+    let held = || node.agent(["make-room", "101", "--output-format", "json"]);
+    crate::support::eventually("the agent knows the guest", || held().code == Some(0));
+    assert_eq!(held().json()["memory"], 4 * GIB);
+}

@@ -28,7 +28,7 @@ impl Display for FailoverObstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let named = |vm: &Option<VmId>| vm.map_or("a guest".to_owned(), |vm| format!("guest {vm}"));
         match self {
-            Self::Quorum => f.write_str("the other nodes have no quorum"),
+            Self::Quorum => f.write_str("the other nodes would have no quorum"),
             Self::Disarmed => f.write_str("HA is disarmed"),
             Self::NoNode { vmid } => write!(f, "no other node may take {}", named(vmid)),
             Self::TooFewCpus { vmid } => write!(f, "too few CPUs for {}", named(vmid)),
