@@ -110,6 +110,45 @@ fn a_user_who_may_only_see_a_guest_is_offered_nothing() {
     );
 }
 
+/// Makes the report a day old, with VM 101 starved of CPU.
+const OUTDATED: &str = "
+const send = fetch;
+window.fetch = async (path, request) => {
+  const response = await send(path, request);
+  if (!path.includes('/overview') || !response.ok) return response;
+  const {data} = await response.json();
+  const guest = data.report.guests.find(({vmid}) => vmid == 101);
+  guest.verdict = guest.cpu.verdict = 'starved';
+  data.report.at = new Date(Date.now() - 86400000).toISOString();
+  return new Response(JSON.stringify({data}), {headers: response.headers});
+};
+";
+
+#[test]
+#[ignore = "needs chromium-driver"]
+fn a_growth_ends_the_verdict_of_an_older_report() {
+    let site = Site::with(
+        "check_interval: 1s\nprofiles: {default: {mode: observe}}\n",
+        &[],
+    );
+    let browser = Browser::open(1280, false);
+    browser.before_each_page(OUTDATED);
+    browser.go_as(ROOT, &site.url());
+    let verdict = "return document.querySelector('tr:has([href$=\"/101\"]) .verdict')?.innerText";
+    eventually("VM 101 is starved", || browser.run(verdict) == "starved");
+    site.node.write_config(QUICK);
+    let reloaded =
+        browser.wait_for("import('/live.js').then(({ask}) => ask('node/reload', 'POST'))");
+    assert!(reloaded.is_object(), "{reloaded}");
+    eventually("the verdict is over", || {
+        browser
+            .run(verdict)
+            .as_str()
+            .is_some_and(|it| it != "starved")
+    });
+    assert!(site.node.vm(101).vcpus > 1);
+}
+
 /// Makes 1,000 guests of the first one, and notes the time from their arrival to the first frame with the table.
 const THOUSAND: &str = "
 const send = fetch;

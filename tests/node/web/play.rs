@@ -186,7 +186,7 @@ fn two_actions_leave_no_guest_starved_or_oversized_and_their_undo_restores_each_
     confirm(&browser, "Set the size of 8 guests", 8);
     browser.click("Close");
     row_says(&browser, 118, "3 GiB staged");
-    inspect(&browser, "staged");
+    assert_eq!(browser.barriers(), "");
 
     // One guest, from its finding.
     let staged = play.shell(FILES);
@@ -218,7 +218,6 @@ fn two_actions_leave_no_guest_starved_or_oversized_and_their_undo_restores_each_
             .run("return document.querySelector('.starved, .oversized, .staged')")
             .is_null()
     });
-    inspect(&browser, "sized");
 
     // A release takes no memory that a guest uses.
     play.shell("load 117 memory 2GiB && load 204 memory 1GiB");
@@ -263,7 +262,7 @@ fn a_cluster_opens_on_its_failover_and_the_guests_of_all_nodes_close_the_gap() {
     for text in ["VM 202 is managed on pve2", "Manage by root@pam"] {
         browser.says(text);
     }
-    inspect(&browser, "guest-elsewhere");
+    assert_eq!(browser.barriers(), "");
     browser.click("← All guests");
     browser.says("21 guests, 1 managed");
 

@@ -3,7 +3,7 @@
 
 import {html} from './preact.js';
 import {NAMES, RESOURCES, UNITS, counted} from './data.js';
-import {amount, clock, sentence, size} from './show.js';
+import {amount, clock, sentence} from './show.js';
 /** @import {Guest, Resource} from './types.js' */
 
 const dayAndMonth = new Intl.DateTimeFormat('en-GB', {day: 'numeric', month: 'short'});
@@ -49,7 +49,7 @@ export function findings(guest, resource) {
   const show = (/** @type {number | null | undefined} */ value) => amount(UNITS[resource], value);
   const set = guest.rightsized?.[resource];
   const all = [
-    ...(need.peak == null ? need.missing : [`the peak in ${days(need.days)} was ${size(UNITS[resource], need.peak)} of ${show(need.has)}`]),
+    ...(need.peak == null ? need.missing : [`the peak in ${days(need.days)} was ${show(need.peak)}; the owner's size is ${show(need.configured)}`]),
     ...need.signs.map(({kind, size: had, last, lasts}) => `${SIGNS[kind] ?? kind} at ${show(had)} (${lasts ? 'now' : `last at ${clock(last)}`})`),
     need.may_be_cache && 'a cache inside the guest, such as the ZFS ARC, counts as need',
     need.no_advice === 'gains_nothing' && 'idle cores cost the node nothing',

@@ -114,9 +114,8 @@ export function guestOf(need, state, at) {
   for (const resource of RESOURCES) {
     const {last, allocation} = state[resource];
     const isStarved = state.starved?.includes(resource);
-    if (isStarved) guest[resource] = {...guest[resource], verdict: 'starved'};
+    guest[resource] = {...need[resource], has: allocation ?? need[resource].has, verdict: isStarved ? 'starved' : need[resource].verdict};
     if (last?.outcome !== 'applied') continue;
-    guest[resource] = {...guest[resource], has: allocation ?? need[resource].has};
     if (last.read_back_at > (guest.last?.at ?? '')) guest.last = {...last.change, vmid: need.vmid, at: last.read_back_at};
     const isServed = need[resource].verdict === 'starved' && !isStarved && at && last.read_back_at > at;
     if (isServed) guest[resource] = {...guest[resource], verdict: 'fits', advised: null, grow_to: null, signs: []};
