@@ -108,6 +108,10 @@ pub(super) fn check_agent(
         }
         let kind = problem.vm.map_or(GuestKind::Qemu, |vm| state.kind(vm));
         let vm = match (problem.vm, only) {
+            // The state has only the kinds of managed guests.
+            (Some(vm), None) if Problem::from(problem.what.clone()) == Problem::Rightsized(vm) => {
+                format!("Guest {vm}: ")
+            }
             (Some(vm), None) => format!("{kind} {vm}: "),
             _ => String::new(),
         };

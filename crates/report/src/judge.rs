@@ -182,11 +182,11 @@ impl Observed {
         let spans = self.past.spans.iter().map(|span| span.peak);
         let past = spans.reduce(f64::max);
         match self.resource {
-            // The present reading covers seconds, not a minute.
-            Resource::Cpu if self.managed => past.or(self.now),
-            // Earlier releases rounded the usage of an incomplete minute up.
+            // The present reading covers seconds, not a minute. QEMU's own threads, and the rounding of earlier releases,
+            // can raise the usage above all sizes that the guest had.
             Resource::Cpu => {
                 let sizes = self.past.spans.iter().map(|span| span.has.ceil());
+                let sizes = sizes.chain(self.reach().map(|(_, most)| most));
                 Some(past.or(self.now)?.min(sizes.fold(self.sizes.has, f64::max)))
             }
             Resource::Memory => {

@@ -146,6 +146,8 @@ fn a_full_guest_has_no_peak_above_its_cores() {
     let mut case = case(PLAIN, 4.0, 5000);
     case.cpu[9].peak = 4.1;
     assert_eq!(case.assess().cpu.size, Some(8.0));
+    case.owner = Some(VmConfig::parse(PLAIN).owner_settings());
+    assert_eq!(case.assess().cpu.size, Some(8.0));
 }
 
 #[test]

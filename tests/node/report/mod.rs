@@ -203,12 +203,12 @@ fn the_agent_samples_unmanaged_guests_without_billing_them_unless_that_is_off() 
     let daemons = [off.daemon(), on.daemon()];
     eventually_within(
         Duration::from_secs(150),
-        "the metrics have the report",
+        "the metrics have the report, and the history a sample",
         || {
             pause(Duration::from_secs(1));
-            on.agent(["metrics"])
-                .stdout
-                .contains("vm_autoscale_report_verdict{id=\"qemu/101\",verdict=\"oversized\"} 1")
+            let verdict = "vm_autoscale_report_verdict{id=\"qemu/101\",verdict=\"oversized\"} 1";
+            on.agent(["metrics"]).stdout.contains(verdict)
+                && on.agent(["history", "--samples", "101"]).code == Some(0)
         },
     );
     on.write("var/lib/pve-sim/pvedaemon", "hides 101");
