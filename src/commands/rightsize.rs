@@ -161,7 +161,10 @@ async fn resize(
     if found.lacking(&plan).is_some() {
         plan.live.clear();
     }
-    let (from, to) = (plan.from, plan.to);
+    // A size that is staged and replaced was never today's size.
+    let [today, _] = found.guest.sizes(resource);
+    let today = today.filter(|today| *today != plan.to && matches!(order, Resize::To(_)));
+    let (from, to) = (today.unwrap_or(plan.from), plan.to);
     if let (Amount::Memory(size), Ok(need)) = (to, &seen.need)
         && *need > size
     {

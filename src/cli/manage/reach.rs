@@ -1,14 +1,13 @@
 //! The sentences of `manage` about the maximums: what a guest can reach now, what it cannot, and the next step.
 
-use crate::cli::prepare::text::{CRASH, remarks};
+use crate::cli::prepare::text::{power_cycle_due, remarks};
 use crate::cli::words::ranges;
 use vm_autoscale_api::{GuestReach, Managed, Reach};
+use vm_autoscale_model::Resource;
 
 /// `4 cores and 6 GiB`: the sizes that `pick` takes from the resources of `reach`.
 fn sizes(reach: &GuestReach, pick: impl Fn(Reach) -> Option<f64>) -> Option<String> {
-    let size = |(resource, it): (vm_autoscale_model::Resource, Reach)| {
-        Some(resource.amount(pick(it)?).to_string())
-    };
+    let size = |(resource, it): (Resource, Reach)| Some(resource.amount(pick(it)?).to_string());
     let sizes = Vec::from_iter(reach.resources().filter_map(size));
     (!sizes.is_empty()).then(|| sizes.join(" and "))
 }
@@ -66,7 +65,7 @@ pub(super) fn sentences(managed: &Managed) -> String {
 pub(super) fn next_steps(guests: &[Managed]) -> String {
     let those = |is: &dyn Fn(&Managed) -> bool| {
         let ids = Vec::from_iter(guests.iter().filter(|it| is(it)).map(|it| it.vmid));
-        (!ids.is_empty()).then(|| (ids.len(), ranges(&ids)))
+        (!ids.is_empty()).then_some(ids)
     };
     let gains = |it: &Managed| after_power_cycle(&it.reach).is_some();
     let is_staged = |it: &Managed| it.preparation.as_ref().is_some_and(|it| it.done);
@@ -79,18 +78,16 @@ pub(super) fn next_steps(guests: &[Managed]) -> String {
         is_pending || gains(it) && runs(it) && !it.reach.needs_prepare
     };
     let mut text = String::new();
-    if let Some((_, ids)) = those(&|it| gains(it) && it.reach.needs_prepare) {
+    let gains_by_prepare = |it: &Managed| gains(it) && it.reach.needs_prepare;
+    if let Some(ids) = those(&gains_by_prepare).as_deref().map(ranges) {
         text += &format!(
             "`vm-autoscale manage {ids} --prepare` stages the rest for the next power cycle.\n"
         );
     }
-    if let Some((count, ids)) = those(&waits) {
-        let vm = if count == 1 { ids.as_str() } else { "VMID" };
-        text += &format!(
-            "A power cycle is due for {ids}: `qm reboot {vm}`; a reboot inside the guest is not enough.\n{CRASH}"
-        );
+    if let Some(ids) = those(&waits) {
+        text += &power_cycle_due(&ids);
     }
-    if let Some((_, ids)) = those(&is_staged) {
+    if let Some(ids) = those(&is_staged).as_deref().map(ranges) {
         text += &format!("`vm-autoscale prepare {ids} --undo` takes the preparation back.\n");
     }
     text

@@ -5,14 +5,23 @@ use std::collections::BTreeMap;
 use super::{Args, PreparedGuests};
 use crate::cli::selection::SelectedGuest;
 use crate::cli::table::{Table, terminal_width};
-use crate::cli::words::number;
+use crate::cli::words::{number, ranges};
 use vm_autoscale_api::Prepared;
 use vm_autoscale_model::present::counted;
-use vm_autoscale_model::{Amount, DeflateOnOom, GuestKind, Span, Start};
+use vm_autoscale_model::{Amount, DeflateOnOom, GuestKind, Span, Start, VmId};
 use vm_autoscale_pve::advice::deflation::ARGUMENT;
 
-pub(in crate::cli) const CRASH: &str =
+const CRASH: &str =
     "A shutdown or a crash applies pending settings too. The agent never reboots.\n";
+
+/// The sentences about the ascending `vms` that wait for a power cycle.
+pub(in crate::cli) fn power_cycle_due(vms: &[VmId]) -> String {
+    let all = ranges(vms);
+    let one = if vms.len() == 1 { all.as_str() } else { "VMID" };
+    format!(
+        "A power cycle is due for {all}: `qm reboot {one}`; a reboot inside the guest is not enough.\n{CRASH}"
+    )
+}
 
 pub(super) fn of_one(args: &Args, prepared: &Prepared) -> String {
     let vm = prepared.vmid;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Args, RightsizedGuest, RightsizedGuests, has_idle_cores};
-use crate::cli::prepare::text::CRASH;
+use crate::cli::prepare::text::power_cycle_due;
 use crate::cli::table::{Table, terminal_width};
 use crate::cli::words::{number, ranges};
 use vm_autoscale_model::present::counted;
@@ -143,10 +143,7 @@ fn summary(args: &Args, result: &RightsizedGuests, changed: &[&RightsizedGuest])
     let waits = |guest: &&&RightsizedGuest| guest.set.changes().any(|(_, it)| it.staged);
     let waiting = Vec::from_iter(changed.iter().filter(waits).map(|it| it.set.vmid));
     if args.writes() && !waiting.is_empty() {
-        text += &format!(
-            "A power cycle is due for {}: `qm reboot VMID`; a reboot inside the guest is not enough.\n{CRASH}",
-            ranges(&waiting)
-        );
+        text += &power_cycle_due(&waiting);
     }
     if !changed.is_empty() && !args.undo {
         text += match args.yes {
