@@ -264,6 +264,9 @@ fn metrics_are_there_in_both_formats_and_a_vm_that_left_has_none() {
     });
     node.set_conf(102, "tags", None);
     eventually("VM 102 has no metrics any more", || {
-        !raw(&node, "GET", "metrics", &[]).1.contains("qemu/102")
+        let (_, text) = raw(&node, "GET", "metrics", &[]);
+        let mut lines = text.lines().filter(|line| line.contains("qemu/102"));
+        // The report covers unmanaged guests too.
+        lines.all(|line| line.starts_with("vm_autoscale_report_"))
     });
 }
