@@ -24,8 +24,8 @@ use vm_autoscale_report::{csv, page, reads_guest_agent, this_node, words};
 ///
 /// Covers all VMs and containers of the node, managed or not, and changes nothing. With one guest, it gives the reasons
 /// and the next command. CPU comes from up to 30 days of the records of Proxmox VE. Memory, without page cache, comes from
-/// the samples of the agent, or else from a present reading. With --cluster, it also says whether the cluster can lose a
-/// node. The exit code is 3 if a guest is starved or a node does not answer.
+/// the samples of the agent, or else from a present reading. A smaller size needs a week of samples. With --cluster, it also
+/// says whether the cluster can lose a node. The exit code is 3 if a guest is starved or a node does not answer.
 #[derive(Debug, Default, clap::Args)]
 pub(super) struct Args {
     #[command(flatten)]
