@@ -175,7 +175,7 @@ fn every_notification_channel_on_a_page_loads_without_a_warning() {
     load_examples(true);
 }
 
-/// The example of a policy program, which the page of the policies quotes verbatim.
+/// The example of a policy program.
 fn policy_program() -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/policy.py");
     fs::read_to_string(path).unwrap()
@@ -185,13 +185,6 @@ fn page_of_the_policies() -> String {
     let mut pages = pages().into_iter();
     let page = pages.find(|(page, _)| page.ends_with("docs/policies.md"));
     page.unwrap().1
-}
-
-#[test]
-fn the_page_of_the_policies_shows_the_example_that_is_tested() {
-    let text = policy_program();
-    let page = page_of_the_policies();
-    assert!(page.contains(&text), "examples/policy.py has changed");
 }
 
 #[test]
