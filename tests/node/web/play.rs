@@ -232,8 +232,8 @@ fn two_actions_leave_no_guest_starved_or_oversized_and_their_undo_restores_each_
     eventually("both guests need less", || {
         let status = play.shell("vm-autoscale status --output-format json; true");
         let status: Value = serde_json::from_str(&status).unwrap();
-        let needs = |at: usize| status["vms"][at]["memory"]["need"].as_f64().unwrap();
-        needs(0) < 3072.0 && needs(1) < 1536.0
+        let needs = [0, 1].map(|at| status["vms"][at]["memory"]["need"].as_f64());
+        matches!(needs, [Some(vm), Some(ct)] if vm < 3072.0 && ct < 1536.0)
     });
     confirm(&browser, "Release 2 guests", 2);
     play.shell(POWER_CYCLES);
