@@ -152,7 +152,8 @@ fn with_a_node_offline_its_guests_find_room_and_no_further_node_may_fail() {
 #[test]
 fn only_an_agent_that_works_lets_vms_give_way() {
     assert_eq!(Lab::packed().answer().nodes[0].ha.answer, WithAgent);
-    let troubles: [(fn(&mut AgentReport), AgentGap); 4] = [
+    type Trouble = fn(&mut AgentReport);
+    let troubles: [(Trouble, AgentGap); 4] = [
         (|it| it.running = false, AgentGap::Stopped),
         (
             |it| it.written = NOW - Duration::from_secs(300),
