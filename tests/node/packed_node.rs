@@ -166,6 +166,7 @@ fn make_room_says_what_is_lacking_and_refuses_the_impossible() {
 fn make_room_counts_the_size_with_which_a_guest_migrates_although_a_smaller_one_is_pending() {
     let node = Node::with([guest(101, 4, 128.0)]);
     node.qm(["set", "101", "--memory", "1536"]).succeeded();
+    node.write_config(CONFIG);
     let _daemon = node.daemon();
     let held = || node.agent(["make-room", "101", "--output-format", "json"]);
     crate::support::eventually("the agent knows the guest", || held().code == Some(0));

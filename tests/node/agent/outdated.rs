@@ -7,7 +7,7 @@ use super::waits_for_nothing::busy;
 
 #[test]
 fn a_vm_that_opts_out_between_the_decision_and_the_command_is_not_changed() {
-    let node = Node::with([busy(101)]);
+    let node = Node::with([busy(101).balloon(4096)]);
     node.write_config(QUICK);
     node.faults("- {command: qm, args: config 101, do: delay, seconds: 5}\n");
     let daemon = node.daemon_with(["--verbose"]);
@@ -35,7 +35,7 @@ fn a_shrink_is_dropped_if_the_checks_before_it_take_longer_than_ten_seconds() {
 
 #[test]
 fn a_vm_that_is_excluded_between_the_decision_and_the_command_is_not_changed() {
-    let node = Node::with([busy(101)]);
+    let node = Node::with([busy(101).balloon(4096)]);
     node.write_config(QUICK);
     node.faults("- {command: qm, args: config 101, do: delay, seconds: 5}\n");
     let daemon = node.daemon_with(["--verbose"]);

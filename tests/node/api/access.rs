@@ -128,7 +128,12 @@ fn each_user_has_the_access_that_proxmox_ve_grants() {
     assert_eq!(applied.status, 200, "{applied:?}");
     last_command(&node, "/by", "alice@pve");
     let session = get(&node, ALICE, "session?vmid=101").body;
-    let may = json!(["apply cpu", "apply memory"]);
+    let may = json!([
+        "apply cpu",
+        "apply memory",
+        "rightsize cpu",
+        "rightsize memory"
+    ]);
     assert_eq!(
         session["data"],
         json!({ "user": "alice@pve", "node": "pve1", "may": may })
@@ -291,7 +296,7 @@ fn an_address_with_repeated_failed_logins_is_refused_without_a_check() {
 fn one_request_tells_the_permitted_commands_for_many_guests() {
     let (node, _daemon) = node();
     let session = get(&node, ALICE, "session?vmids=101,102,103").body;
-    let expected = serde_json::json!({"101": ["apply cpu", "apply memory"], "102": [], "103": []});
+    let expected = serde_json::json!({"101": ["apply cpu", "apply memory", "rightsize cpu", "rightsize memory"], "102": [], "103": []});
     assert_eq!(session["data"]["guests"], expected);
     assert_eq!(get(&node, ALICE, "session?vmids=101,x").status, 400);
 }

@@ -179,7 +179,8 @@ fn a_forged_line_gives_a_vm_no_more_than_it_has() {
     });
     let run = node.agent(["release", "101"]);
     assert!(
-        run.stdout.contains("the notes of the guest record larger"),
+        run.stdout
+            .contains("the notes of the guest record a larger"),
         "{run:?}"
     );
     assert_eq!(
