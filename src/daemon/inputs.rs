@@ -19,7 +19,7 @@ use vm_autoscale_cluster::{AgentReport, GuestSpent, View};
 use vm_autoscale_decide as decide;
 use vm_autoscale_history::Recorder;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{ClusterFindings, Settings, UnresponsiveParts, VmId};
+use vm_autoscale_model::{ClusterFindings, Problem, Settings, UnresponsiveParts, VmId};
 use vm_autoscale_observe::{Observer, Readings};
 use vm_autoscale_record::State;
 
@@ -146,7 +146,9 @@ impl Inputs {
         report.spent.clone_from(&self.spent_here);
         report.set_interval(config.settings.check_interval);
         if let Some(state) = state {
-            for problem in &state.problems {
+            // A report is written only with quorum, but the problem stays open for a while if the quorum comes and goes.
+            let quorum = Problem::Quorum.to_string();
+            for problem in state.problems.iter().filter(|it| it.what != quorum) {
                 report.add_problem(problem.vm, &problem.what, &problem.why);
             }
             let releases = state.releases.iter();

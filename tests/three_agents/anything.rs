@@ -254,7 +254,7 @@ fn none_without_a_quorum(sets: &[Set], eras: &[Era]) {
     }
 }
 
-/// Only events cause writes: a change, a move, a start, or the loss of an earlier write. A write that a fault
+/// Beside a report every two minutes, only events cause writes: a change, a move, a start, or the loss of an earlier write. A write that a fault
 /// interrupts is repeated.
 fn few_writes(fate: &Fate<'_>, sets: usize) {
     let Fate {
@@ -278,5 +278,7 @@ fn few_writes(fate: &Fate<'_>, sets: usize) {
     assert!(sets > VMS.len() && *moves > 0, "nothing happened");
     // For each change: the intent, the outcome, and the resulting configuration.
     assert!(facts <= VMS.len() * (1 + losses + faults) + 3 * sets + moves);
-    assert!(reports <= starts + losses + faults);
+    // After a start: the report, its guests, its offer and its load. After a move: the guests and the offer of both nodes.
+    let regular = NODES.len() * (fate.began.elapsed().as_secs() / 120) as usize;
+    assert!(reports <= 4 * starts + 4 * moves + losses + faults + regular);
 }
