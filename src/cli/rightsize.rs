@@ -152,7 +152,9 @@ fn set_advised(
         }
         _ => here(layout, guest.id, command(!args.yes))?,
     };
-    for resource in Resource::ALL {
+    let changes_cpu = args.idle_cores || need.cpu.is_starved();
+    let is_asked_for = |resource: &Resource| *resource == Resource::Memory || changes_cpu;
+    for resource in Resource::ALL.into_iter().filter(is_asked_for) {
         let why = reason_for_no_size(resource, need.resource(resource));
         set.left_out
             .extend(why.map(|why| LeftOut { resource, why }));
