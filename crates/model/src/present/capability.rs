@@ -19,7 +19,9 @@ impl fmt::Display for Capability {
                     f.write_str(", upwards only")
                 }
             }
-            Self::AfterPowerCycle { why, .. } => write!(f, "after a power cycle: {why}"),
+            Self::AfterPowerCycle { why, .. } => {
+                write!(f, "needs other options and a power cycle: {why}")
+            }
             Self::No { why } => write!(f, "no: {why}"),
         }
     }
