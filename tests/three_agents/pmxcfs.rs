@@ -62,6 +62,7 @@ impl OneNode {
     }
 
     fn attributes(&self, state: &mut State, path: &str) -> ChangeResult<FileAttr> {
+        state.generate(self.node, path);
         let (kind, perm, size, mtime_s) = self.entry_at(state, path)?;
         // The write bits tell whether there is a quorum (pmxcfs.c: cfs_fuse_getattr).
         let writable = state.fs.is_quorate(self.node);
@@ -319,4 +320,20 @@ pub(crate) struct Wanted {
     pub(crate) gid: Option<u32>,
     pub(crate) size: Option<u64>,
     pub(crate) mtime_s: Option<u64>,
+}
+
+#[test]
+fn a_generated_file_changes_only_with_a_request_of_its_attributes() {
+    let node = OneNode {
+        served: Arc::default(),
+        node: 0,
+    };
+    let list = node.lookup(INodeNo::ROOT, ".vmlist".as_ref()).unwrap().ino;
+    let before = node.read(list).unwrap();
+    let path = "nodes/pve1/qemu-server/103.conf".to_owned();
+    node.enter().change(0, Change::Create { path }).unwrap();
+    assert_eq!(node.read(list).unwrap(), before);
+    node.getattr(list).unwrap();
+    let after = String::from_utf8(node.read(list).unwrap()).unwrap();
+    assert!(after.contains("\"103\""), "{after}");
 }

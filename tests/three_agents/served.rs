@@ -1,5 +1,6 @@
 //! One pmxcfs for all mounts: the view of each node, the requests that hang, and the changes that each node made.
 
+use std::collections::BTreeMap;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
 use vm_autoscale_host::clock;
@@ -57,6 +58,8 @@ pub(crate) struct State {
     pub(crate) fs: Cluster,
     pub(crate) names: [Names; NODES.len()],
     pub(crate) hidden: u32,
+    /// The last texts of the generated files, by node and path.
+    generated: [BTreeMap<String, String>; NODES.len()],
     accepted: Vec<Accepted>,
     eras: Vec<Era>,
     hangs: [Hang; NODES.len()],
@@ -76,6 +79,7 @@ impl Default for Served {
             fs,
             names: Default::default(),
             hidden: 0,
+            generated: Default::default(),
             accepted: Vec::new(),
             eras: Vec::new(),
             hangs: Default::default(),
@@ -212,6 +216,14 @@ impl State {
         }
     }
 
+    /// Renews the text of a generated file. pmxcfs does that only for a request of the attributes, which the kernel caches
+    /// (cfs-plug-func.c: cfs_plug_func_getattr; recording bad-days/vmlist-older-than-its-counter.txt).
+    pub(crate) fn generate(&mut self, node: usize, path: &str) {
+        if let Some(text) = self.made_up(node, path) {
+            self.generated[node].insert(path.to_owned(), text);
+        }
+    }
+
     /// The status of the nodes that `node` reaches: each has room for any VM.
     fn pvestatd_status(&self, node: usize) -> String {
         let reached = (0..NODES.len()).filter(|other| self.fs.are_connected(node, *other));
@@ -238,7 +250,9 @@ impl State {
 
     /// The content of a file.
     pub(crate) fn data(&self, node: usize, path: &str) -> Option<Vec<u8>> {
-        let made_up = self.made_up(node, path).map(String::into_bytes);
-        made_up.or_else(|| self.fs.entry(node, path)?.data.clone())
+        match self.generated[node].get(path) {
+            Some(text) => Some(text.clone().into_bytes()),
+            None => self.fs.entry(node, path)?.data.clone(),
+        }
     }
 }

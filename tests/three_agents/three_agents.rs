@@ -1,8 +1,8 @@
 //! Three agents as they are installed, a process each, on three simulated nodes over one cluster file system that is
 //! mounted on each of them: do they keep out of each other's way, whatever happens to nodes, network and VMs?
 //!
-//! /etc/pve is a real FUSE mount of the model `cluster_fs`, with pmxcfs's own rules: attributes are a second old on
-//! other nodes, changes come late, nothing is changed without a quorum, and any request can hang.
+//! /etc/pve is a real FUSE mount of the model `cluster_fs`, with pmxcfs's own rules: attributes and generated lists
+//! can be a second old, changes come late, nothing is changed without a quorum, and any request can hang.
 //! `tests/cluster` tests the same modules with many more schedules, in one process and in simulated time.
 //!
 //! Ignored unless asked for (`cargo test --workspace --features tls --test three_agents -- --ignored`): they need FUSE and the right to

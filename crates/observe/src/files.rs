@@ -73,7 +73,7 @@ impl GuestEntry {
 #[derive(Debug)]
 pub(super) struct Files {
     layout: Layout,
-    /// The change counters of pmxcfs at the last reading.
+    /// The change counters of pmxcfs that the last reading belongs to.
     counters: Option<Counters>,
     /// The result of the last reading, if it was complete.
     listed: Option<Arc<BTreeMap<VmId, GuestEntry>>>,
@@ -150,7 +150,7 @@ impl Files {
         let before = self.counters.replace(now);
         // In most ticks nothing has changed.
         let listed = self.listed.take();
-        if let Some(listed) = listed.filter(|_| before == Some(now) && now.vmlist.is_some()) {
+        if let Some(listed) = listed.filter(|_| before == Some(now)) {
             self.listed = Some(Arc::clone(&listed));
             return Ok(listed);
         }
@@ -161,6 +161,12 @@ impl Files {
             }
         }
         let list = VmList::read(&self.layout).map_err(|e| e.to_string())?;
+        // The list can be a second older than the counters, because pmxcfs generates each file only when the kernel's
+        // cache of its attributes has expired (cfs-plug-func.c). The next tick then reads the list again.
+        self.counters = Some(Counters {
+            vmlist: Some(list.version),
+            ..now
+        });
         let mut vms = BTreeMap::new();
         for (vm, guest) in list.valid_guests() {
             let config = self.config(vm, &guest.node, guest.version);
@@ -236,7 +242,35 @@ fn ballooning_target(config: &str) -> Percent {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
+
+    /// The numbers are those of the recording bad-days/vmlist-older-than-its-counter.txt.
+    #[test]
+    fn a_list_that_is_older_than_its_counter_is_read_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::new(dir.path());
+        let (vm, node) = ("103".parse().unwrap(), "pve1".parse().unwrap());
+        let config = layout.vm_config(&node, vm);
+        fs::create_dir_all(config.parent().unwrap()).unwrap();
+        let mut files = Files::new(layout.clone());
+        let mut lock_is_seen = |counter: u64, list: u64, guest: u64| {
+            let counters = format!(r#"{{"starttime": 1, "vmlist": {counter}}}"#);
+            let entry = format!(r#"{{"node": "pve1", "type": "qemu", "version": {guest}}}"#);
+            let list = format!(r#"{{"version": {list}, "ids": {{"103": {entry}}}}}"#);
+            fs::write(layout.version(), counters).unwrap();
+            fs::write(layout.vmlist(), list).unwrap();
+            let vms = files.vms().unwrap();
+            vms[&vm].last_config().unwrap().lock.is_some()
+        };
+
+        fs::write(&config, "cores: 1\n").unwrap();
+        assert!(!lock_is_seen(8, 8, 12));
+        fs::write(&config, "cores: 1\nlock: backup\n").unwrap();
+        lock_is_seen(9, 8, 12);
+        assert!(lock_is_seen(9, 9, 13));
+    }
 
     #[test]
     fn a_missing_or_invalid_ballooning_target_is_the_default() {

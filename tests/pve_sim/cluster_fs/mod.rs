@@ -257,7 +257,7 @@ impl Cluster {
     pub fn made_up(&self, node: usize, name: &str) -> Option<String> {
         let state = &self.nodes[node];
         match name {
-            ".vmlist" => Some(vmlist(&state.tree)),
+            ".vmlist" => Some(vmlist(&state.tree, state.applied)),
             ".version" => Some(format!(
                 "{{\n\"starttime\": {},\n\"vmlist\": {}\n}}\n",
                 state.started_ms / 1000,
@@ -275,8 +275,8 @@ pub fn address(node: usize) -> String {
     format!("127.{high}.{low}.{}", node + 1)
 }
 
-/// The list of guests (status.c: cfs_create_vmlist_msg).
-fn vmlist(tree: &Tree) -> String {
+/// The list of guests, with the `counter` that `.version` has too (status.c: cfs_create_vmlist_msg).
+fn vmlist(tree: &Tree, counter: usize) -> String {
     let ids: Vec<String> = tree
         .guests()
         .map(|(vm, node, kind, version)| {
@@ -286,11 +286,10 @@ fn vmlist(tree: &Tree) -> String {
         })
         .collect();
     if ids.is_empty() {
-        return "{\n\"version\": 1\n}\n".to_owned();
+        return format!("{{\n\"version\": {counter}\n}}\n");
     }
     format!(
-        "{{\n\"version\": {},\n\"ids\": {{\n{}}}\n\n}}\n",
-        ids.len(),
+        "{{\n\"version\": {counter},\n\"ids\": {{\n{}}}\n\n}}\n",
         ids.join(",\n")
     )
 }

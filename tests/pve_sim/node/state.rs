@@ -346,7 +346,7 @@ impl Node {
         }
         if !spec.shares_etc_pve && self.registry.refresh(layout) {
             let version = self.registry.version(&spec.name, self.mounted_unix_s);
-            // As in pmxcfs, the list is never older than its counter. Readers rely on that.
+            // In pmxcfs, either file can be a second old. Only a mount can show that: see tests/three_agents.
             self.make_up(".vmlist", &self.registry.vmlist())?;
             self.make_up(".version", &version)?;
         }
