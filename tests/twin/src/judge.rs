@@ -5,7 +5,7 @@
 //! 3. Under constant load, no guest shrinks and grows again, or grows beyond its owner's size without a need.
 //! 4. After `release` and `prepare --undo`, every file and every running guest is as its owner left it.
 //!
-//! The second property has the bounds of [`Judge::is_beyond_help`] and [`Judge::is_host_beyond_help`].
+//! The second property has the bounds of `Judge::is_beyond_help` and `Judge::is_host_beyond_help`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
