@@ -1,7 +1,7 @@
 //! Whether the cluster can lose a node.
 //!
-//! For each node, [`placement`] gives its guests to the others as high availability would, and [`fit`] judges each node
-//! that gets some. [`offer`] says how far a VM gives way, and [`spare`] how many new guests change no answer to `no`.
+//! For each node, `placement` gives its guests to the others as high availability would, and `fit` judges each node
+//! that gets some. `offer` says how far a VM gives way, and `spare` how many new guests change no answer to `no`.
 
 mod fit;
 mod offer;
