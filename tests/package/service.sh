@@ -181,14 +181,14 @@ it_does_not_start_beside_an_offline_command_however_often_it_tries() {
 
 it_stops_within_its_limit_and_ends_the_change_in_hand() {
   simulate_node
-  fault 'command: qm, args: set 101, times: 1, at: locked, do: delay, seconds: 4'
+  fault 'command: qm, args: set 101 --vcpus, times: 1, at: locked, do: delay, seconds: 4'
   boot_systemd
   start_node
   inside apt-get install -qy /packages/new.deb
-  eventually "a change is in hand" grep -q . "$root$node/var/lib/pve-sim/faults.log"
+  eventually "a change is in hand" grep -qs . "$root$node/var/lib/pve-sim/faults.log"
   inside systemctl stop vm-autoscale
   same "$(property Result) $(property ExecMainStatus)" "success 0"
-  journal | says 'applied in ([4-9]|[1-9][0-9])'
+  journal | says 'vCPUs .*applied in ([4-9]|[1-9][0-9])'
   journal | tail -n 1 | says 'stopped: SIGTERM'
 }
 
