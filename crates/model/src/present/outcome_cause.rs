@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::{OutcomeCause, PendingOption, Reason};
+use crate::{Amount, OutcomeCause, PendingOption, Reason};
 
 impl fmt::Display for OutcomeCause {
     // One line for each cause keeps the table readable.
@@ -32,6 +32,10 @@ impl fmt::Display for OutcomeCause {
             Self::LeftNode(node) => write!(f, "the guest's configuration is no longer under node {node}"),
 
             Self::NotReadBack(why) => write!(f, "the value cannot be read back: {why}"),
+            // Sizes in GiB are rounded.
+            Self::Reached { reached: Amount::Memory(reached), wanted: Amount::Memory(wanted) } if reached.to_string() == wanted.to_string() => {
+                write!(f, "reached {} MiB instead of {} MiB", reached.0, wanted.0)
+            }
             Self::Reached { reached, wanted } => write!(f, "reached {reached} instead of {wanted}"),
             Self::StillMoving { reached } => write!(f, "the balloon has reached {reached} and is still moving"),
             Self::TargetIgnored => f.write_str("QEMU has the new target, but the guest's balloon driver has not followed it"),
@@ -98,7 +102,17 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{GuestKind, Outcome};
+    use crate::{GuestKind, Mib, Outcome};
+
+    #[test]
+    fn two_sizes_that_round_to_the_same_are_named_exactly() {
+        let sentence = |reached| {
+            let [reached, wanted] = [reached, 4096].map(|mib| Amount::Memory(Mib(mib)));
+            OutcomeCause::Reached { reached, wanted }.to_string()
+        };
+        assert_eq!(sentence(4092), "reached 4092 MiB instead of 4096 MiB");
+        assert_eq!(sentence(3072), "reached 3 GiB instead of 4 GiB");
+    }
 
     #[test]
     fn the_json_of_an_outcome_is_its_sentence_and_is_read_back_as_text() {
