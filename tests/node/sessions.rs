@@ -151,11 +151,19 @@ fn commands_of(session: &str) -> Vec<(&str, String)> {
     let parts = commands.map(|part| {
         let (command, text) = part.split_once('\n').unwrap_or((part, ""));
         let words: Vec<&str> = text.split_whitespace().collect();
-        let text = words.join(" ").replace(|c: char| c.is_ascii_digit(), "");
+        let text = without_numbers(&words.join(" "));
         let same = SAME_WORDS.contains(&command);
         (command, if same { text } else { String::new() })
     });
     parts.collect()
+}
+
+/// `text` without digits and decimal points.
+fn without_numbers(text: &str) -> String {
+    let has_digit_at = |at: usize| text.as_bytes().get(at).is_some_and(u8::is_ascii_digit);
+    let is_in_number = |at, c| has_digit_at(at) || c == '.' && has_digit_at(at + 1);
+    let rest = text.char_indices().filter(|&(at, c)| !is_in_number(at, c));
+    rest.map(|(_, c)| c).collect()
 }
 
 /// A command that can be copied stays on one line.
