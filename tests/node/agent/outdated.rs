@@ -2,8 +2,15 @@
 
 use nix::sys::signal::Signal;
 
-use super::support::{GIVES_BACK, Node, QUICK, Vm, eventually};
+use super::support::{Daemon, GIVES_BACK, Node, QUICK, Vm};
 use super::waits_for_nothing::busy;
+
+/// Waits until a change of CPU has begun. A call of `qm config` does not show that: the agent also makes one in advance.
+fn await_change(daemon: &Daemon) {
+    daemon.eventually("the change has begun", |state| {
+        state["vms"][0]["cpu"]["reason"]["code"] == "in_progress"
+    });
+}
 
 #[test]
 fn a_vm_that_opts_out_between_the_decision_and_the_command_is_not_changed() {
@@ -11,7 +18,7 @@ fn a_vm_that_opts_out_between_the_decision_and_the_command_is_not_changed() {
     node.write_config(QUICK);
     node.faults("- {command: qm, args: config 101, do: delay, seconds: 5}\n");
     let daemon = node.daemon_with(["--verbose"]);
-    eventually("the change has begun", || !node.fired().is_empty());
+    await_change(&daemon);
     node.set_conf(101, "tags", None);
 
     daemon.says("skipped: the guest's tags were changed after the decision");
@@ -25,7 +32,7 @@ fn a_shrink_is_dropped_if_the_checks_before_it_take_longer_than_ten_seconds() {
     node.write_config(&format!("{QUICK}{GIVES_BACK}"));
     node.faults("- {command: qm, args: config 101, do: delay, seconds: 11}\n");
     let daemon = node.daemon_with(["--verbose"]);
-    eventually("the change has begun", || !node.fired().is_empty());
+    await_change(&daemon);
     node.set_load(101, |load| load.cpu = 4.0.into());
 
     daemon.says("skipped: the change was decided more than 10 s ago");
@@ -39,7 +46,7 @@ fn a_vm_that_is_excluded_between_the_decision_and_the_command_is_not_changed() {
     node.write_config(QUICK);
     node.faults("- {command: qm, args: config 101, do: delay, seconds: 5}\n");
     let daemon = node.daemon_with(["--verbose"]);
-    eventually("the change has begun", || !node.fired().is_empty());
+    await_change(&daemon);
     node.write_config(&format!("{QUICK}select: {{exclude: [101]}}\n"));
     daemon.signal(Signal::SIGHUP);
 
