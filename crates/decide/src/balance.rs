@@ -16,6 +16,8 @@ const LEAST_OCCUPIED: Mib = Mib(128);
 /// How far VMs give way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Depth {
+    /// As [`Self::Share`], but untouched allocation counts too, since a claim is served from unpromised memory.
+    Claims,
     /// Down to [`Stake::keeps`], but not below [`Stake::share`].
     Share,
     /// Down to [`Stake::keeps`].
@@ -39,7 +41,11 @@ impl Proposal {
         let Some(stake) = stake.filter(|_| self.allocation_delta() <= Size::ZERO) else {
             return Size::ZERO;
         };
-        let amount = stake.holds.min(self.planned_size(stake)) - floor(stake, depth);
+        let holds = match depth {
+            Depth::Claims => stake.has,
+            Depth::Share | Depth::Idle | Depth::Peaks => stake.holds,
+        };
+        let amount = holds.min(self.planned_size(stake)) - floor(stake, depth);
         let least = match self.verdict.resource {
             Resource::Cpu => Size::ZERO,
             Resource::Memory => LEAST_OCCUPIED.into(),
@@ -55,7 +61,7 @@ impl Proposal {
 
 fn floor(stake: &Stake, depth: Depth) -> Size {
     match depth {
-        Depth::Share => stake.keeps.max(stake.share.unwrap_or_default()),
+        Depth::Claims | Depth::Share => stake.keeps.max(stake.share.unwrap_or_default()),
         Depth::Idle => stake.keeps,
         Depth::Peaks => stake.least,
     }
@@ -144,6 +150,17 @@ pub(super) fn give_way(
     donors.retain(|donor| donor.fair < donor.claim.most);
     donors.sort_by_key(|d| (d.claim.rank, Reverse(sort_key(d.claim.most - d.fair))));
 
+    let (mut freed, mut left) = (Size::ZERO, amount);
+    for rank in donors.chunk_by_mut(|a, b| a.claim.rank == b.claim.rank) {
+        freed += shrink_donors(rank, left, cause);
+        left -= rank.iter().map(|d| d.claim.most - d.claim.least).sum();
+    }
+    freed
+}
+
+/// Shrinks `donors` in their order until `amount` is freed, each by its fair part or by a worthwhile step. Returns the amount
+/// that they free.
+fn shrink_donors(donors: &mut [Party<'_>], amount: Size, cause: ReclaimCause) -> Size {
     let mut freed = Size::ZERO;
     for donor in donors {
         let Some(stake) = donor.proposal.stake.as_ref().filter(|_| freed < amount) else {
@@ -208,10 +225,7 @@ pub(super) fn serve_claims(
         return (Size::ZERO, Size::ZERO);
     }
     let mut vms = parties(proposals, |proposal, stake| {
-        let least = match stake.lends {
-            Lends::Yes => floor(stake, Depth::Share).min(stake.has),
-            Lends::AsLastResort | Lends::No => stake.has,
-        };
+        let least = stake.has - proposal.reclaimable(Depth::Claims);
         let takes_part = proposal.kind == GuestKind::Qemu && proposal.target.is_none();
         let most = stake.grows_to.unwrap_or(stake.has);
         (takes_part && !stake.is_auto_ballooned).then_some((least, most))

@@ -15,7 +15,8 @@
 //!    VMs keep only the peak of their last minutes, and below the reserve only their need.
 //!
 //! Reclaim follows the memory in use and ends at the full buffer. A return follows the promised memory, which is never
-//! less, and begins above the full buffer. So under a constant load, no guest shrinks and grows again.
+//! less, and begins above the full buffer. A claim and its reclaim divide the same memory, and no more than any other
+//! reclaim leaves. So under a constant load, no guest shrinks and grows again.
 //!
 //! [`super::stake`] says what each guest can give and get, and [`super::balance`] who is first.
 
@@ -98,14 +99,14 @@ fn give_back(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) -> Size {
         memory.spare(),
         buffer.size * 0.5,
     ));
-    // The claims divide no memory that is held back, but can borrow it up to pvestatd's target.
+    // The claims divide no memory that is held back or that a reclaim is taking, but can borrow it up to pvestatd's target.
     let beyond_buffer = memory.unpromised() - buffer.size;
-    let spare = memory.spare().max(beyond_buffer.min(Size::ZERO));
+    let spare = (memory.spare()).max((beyond_buffer - memory.set_aside).min(Size::ZERO));
     let usable = (memory.above_target).map_or(beyond_buffer, |above| beyond_buffer.min(-above));
     let (given, claimed) = balance::serve_claims(proposals, spare, usable + buffer.slack());
     memory.hand_out(given);
 
-    // A claim is served from unpromised memory. If much is promised, reclaim would take more than the claim gains.
+    // A claim is served from unpromised memory. If much is promised, VMs would give far more than the claim gains.
     let promised = memory.after_starts - memory.unpromised();
     match claimed > Size::ZERO && promised <= buffer.size + claimed {
         true => claimed + promised,
@@ -132,7 +133,7 @@ fn shortage(
     } else if let Some(amount) = lacks(Size::ZERO) {
         Some((amount, Depth::Idle, cause))
     } else if let Some(amount) = lacks(claimed) {
-        Some((amount, Depth::Share, ReclaimCause::FairShare))
+        Some((amount, Depth::Claims, ReclaimCause::FairShare))
     } else if above_target > buffer.slack() {
         Some((above_target, Depth::Idle, ReclaimCause::AutoBallooning))
     } else {

@@ -323,35 +323,94 @@ fn a_guest_whose_total_includes_its_balloon_keeps_a_tenth_of_it_available() {
     assert!(node.sizes()[0] > 1500 + 1639, "{:?}", node.sizes());
 }
 
+/// What sets a VM apart from an idle one of the usual priority.
+#[derive(Debug, Clone, Copy)]
+enum Role {
+    Plain,
+    HighPriority,
+    MissesCache,
+}
+
+/// A VM under a constant load: its GiB, the MiB that it needs, the MiB that it has touched, and its role.
+type Loaded = (u64, u64, u64, Role);
+
+/// A node on which `vms` have run for an hour with enough room.
+fn loaded(vms: &[Loaded]) -> Node {
+    let gib: Vec<u64> = vms.iter().map(|vm| vm.0).collect();
+    let mut node = Node::new(&gib);
+    node.story.profile().memory.max = Some(Mib::gib(16));
+    for (index, (id, &(_, need, touched, role))) in (101..).zip(vms).enumerate() {
+        (node.needs[index], node.touched[index]) = (need, touched);
+        match role {
+            Role::Plain => {}
+            Role::HighPriority => set_priority(&mut node, id, 200),
+            Role::MissesCache => node.story.vm(id).memory.cache_misses = Some(Mib(40)),
+        }
+    }
+    node.room = 256 * GIB;
+    node.run(65);
+    node
+}
+
+/// Runs `node` for half an hour with this `room` and `arc` in MiB. Returns the number of VMs that shrink, and fails if
+/// one of them grows again.
+fn shrinks_without_regrowth(mut node: Node, room: u64, arc: u64) -> usize {
+    (node.room, node.story.snapshot.host.demand.arc) = (room, Mib(arc));
+    let mut shrunk = std::collections::BTreeSet::new();
+    for change in node.run(30) {
+        let grows = change.grows();
+        assert!(!grows || !shrunk.contains(&change.vm), "{change:?}");
+        shrunk.extend((!grows).then_some(change.vm));
+    }
+    shrunk.len()
+}
+
 #[test]
 fn under_a_constant_load_no_guest_shrinks_and_grows_again() {
-    let vm = (2_u64..=16, 0.05..0.7_f64, 0.0..1.5_f64, 0_u8..8);
+    let role = prop_oneof![6 => Just(Role::Plain), 1 => Just(Role::HighPriority), 1 => Just(Role::MissesCache)];
+    let vm =
+        (2_u64..=16, 0.05..0.7_f64, 0.0..1.5_f64, role).prop_map(|(gib, need, cache, role)| {
+            let share = |share: f64| ((gib * GIB) as f64 * share) as u64;
+            (gib, share(need), share(need + cache), role)
+        });
     let nodes = (prop::collection::vec(vm, 2..6), 0.3..1.2_f64, 0_u64..4096);
     let shrinks = std::cell::Cell::new(0);
     proptest!(ProptestConfig::with_cases(96), |((vms, fits, arc) in nodes)| {
-        let gib: Vec<u64> = vms.iter().map(|vm| vm.0).collect();
-        let mut node = Node::new(&gib);
-        node.story.profile().memory.max = Some(Mib::gib(16));
-        for (index, (id, (gib, need, cache, odd))) in (101..).zip(&vms).enumerate() {
-            let size = (gib * GIB) as f64;
-            node.needs[index] = (size * need) as u64;
-            node.touched[index] = (size * (need + cache)) as u64;
-            match odd {
-                0 => set_priority(&mut node, id, 200),
-                1 => node.story.vm(id).memory.cache_misses = Some(Mib(40)),
-                _ => {}
-            }
-        }
-        node.room = 256 * GIB;
-        node.run(65);
-        node.room = (total(&node) as f64 * fits) as u64;
-        node.story.snapshot.host.demand.arc = Mib(arc.saturating_sub(2048));
-        let mut shrunk = std::collections::BTreeSet::new();
-        for change in node.run(30) {
-            prop_assert!(!change.grows() || !shrunk.contains(&change.vm), "{change:?}");
-            shrunk.extend((!change.grows()).then_some(change.vm));
-        }
-        shrinks.set(shrinks.get() + shrunk.len());
+        let node = loaded(&vms);
+        let room = (total(&node) as f64 * fits) as u64;
+        shrinks.set(shrinks.get() + shrinks_without_regrowth(node, room, arc.saturating_sub(2048)));
     });
     assert!(shrinks.get() > 50, "{shrinks:?}");
+}
+
+#[test]
+fn a_vm_does_not_give_way_for_its_own_claim() {
+    let node = loaded(&[
+        (2, 525, 1110, Role::Plain),
+        (13, 6795, u64::MAX, Role::MissesCache),
+        (2, 862, u64::MAX, Role::Plain),
+    ]);
+    assert!(shrinks_without_regrowth(node, 18_382, 1009) > 0);
+}
+
+#[test]
+fn a_vm_does_not_claim_what_it_has_given_for_the_arc() {
+    let node = loaded(&[
+        (2, 159, 2000, Role::Plain),
+        (11, 664, u64::MAX, Role::MissesCache),
+        (2, 234, u64::MAX, Role::Plain),
+        (3, 1457, 1896, Role::Plain),
+    ]);
+    assert!(shrinks_without_regrowth(node, 18_588, 1462) > 0);
+}
+
+#[test]
+fn a_higher_priority_does_not_give_the_part_of_a_vm_that_is_between_two_steps() {
+    let mut node = loaded(&[
+        (8, 1967, u64::MAX, Role::HighPriority),
+        (5, 2407, u64::MAX, Role::Plain),
+    ]);
+    (node.room, node.story.snapshot.host.demand.arc) = (14_590, Mib(951));
+    node.run(30);
+    assert_eq!(node.sizes(), [8064, 2944]);
 }
