@@ -153,6 +153,7 @@ pub(super) fn give_way(
     let (mut freed, mut left) = (Size::ZERO, amount);
     for rank in donors.chunk_by_mut(|a, b| a.claim.rank == b.claim.rank) {
         freed += shrink_donors(rank, left, cause);
+        // A higher rank gives only what this rank cannot give, also if VMs of this rank must wait for their next step.
         left -= rank.iter().map(|d| d.claim.most - d.claim.least).sum();
     }
     freed

@@ -15,8 +15,8 @@
 //!    VMs keep only the peak of their last minutes, and below the reserve only their need.
 //!
 //! Reclaim follows the memory in use and ends at the full buffer. A return follows the promised memory, which is never
-//! less, and begins above the full buffer. A claim and its reclaim divide the same memory, and no more than any other
-//! reclaim leaves. So under a constant load, no guest shrinks and grows again.
+//! less, and begins above the full buffer. The fair sizes for claims leave out the memory that a reclaim must still
+//! free. So under a constant load, no guest shrinks and grows again.
 //!
 //! [`super::stake`] says what each guest can give and get, and [`super::balance`] who is first.
 
@@ -99,7 +99,8 @@ fn give_back(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) -> Size {
         memory.spare(),
         buffer.size * 0.5,
     ));
-    // The claims divide no memory that is held back or that a reclaim is taking, but can borrow it up to pvestatd's target.
+    // The fair sizes leave out the memory that is held back, and the memory that a reclaim must still free. A claim can
+    // borrow held-back memory, up to pvestatd's target.
     let beyond_buffer = memory.unpromised() - buffer.size;
     let spare = (memory.spare()).max((beyond_buffer - memory.set_aside).min(Size::ZERO));
     let usable = (memory.above_target).map_or(beyond_buffer, |above| beyond_buffer.min(-above));
