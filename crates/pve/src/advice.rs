@@ -504,7 +504,7 @@ fn vcpu_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> Step {
         step.push(line("hotplug", hotplug_with(config, Hotplug::Cpu), why));
     }
     if grows {
-        if config.custom_numa {
+        if config.has_custom_numa() {
             return Err("the VM's NUMA topology (numa0 to numa7) names its cores".to_owned());
         }
         step.push(line(

@@ -163,7 +163,7 @@ fn dimm(
     if config.virtiofs {
         return no(CapabilityCause::Virtiofs);
     }
-    if config.custom_numa {
+    if config.has_custom_numa() {
         return no(CapabilityCause::CustomNuma);
     }
     if !config.is_x86() {

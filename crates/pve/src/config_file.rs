@@ -11,7 +11,7 @@ mod derived;
 mod lines;
 mod value;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use strum::{Display, EnumString};
 
 pub use container::ContainerOptions;
@@ -104,8 +104,8 @@ pub struct VmConfig {
     pub hotplug: BTreeSet<Hotplug>,
     /// Whether the VM has a NUMA topology, which memory hotplug requires.
     pub numa: bool,
-    /// Whether one of `numa0` to `numa7` defines a custom topology, which prevents memory hotplug.
-    pub custom_numa: bool,
+    /// The options `numa0` to `numa7` of a custom topology, each with its `memory` if that is a whole number.
+    pub numa_nodes: BTreeMap<String, Option<Mib>>,
     /// The page size, if the VM's memory is in huge pages.
     pub hugepages: Option<Hugepages>,
     /// The type of the guest system in Proxmox VE; `other` if not set.
@@ -191,7 +191,7 @@ impl Default for VmConfig {
             shares: None,
             hotplug: value::HOTPLUG_DEFAULT.into(),
             numa: false,
-            custom_numa: false,
+            numa_nodes: BTreeMap::new(),
             hugepages: None,
             ostype: "other".to_owned(),
             machine: None,
@@ -342,7 +342,7 @@ impl VmConfig {
             "meta" => (self.created, self.uid) = (value::created(text), value::uid(text)),
             "template" => self.template = value::boolean(text)?,
             _ if numbered(key, "numa") => {
-                self.custom_numa = true;
+                (self.numa_nodes).insert(key.to_owned(), value::numa_memory(text));
                 self.bound_to.extend(value::bound_nodes(text));
             }
             _ if numbered(key, "virtiofs") => self.virtiofs = true,
@@ -361,6 +361,11 @@ impl VmConfig {
         self.tags = value::well_formed_tags(text);
         self.tags_as_written = value::list_as_written(text);
         value::tags(text).map(drop)
+    }
+
+    /// Whether one of `numa0` to `numa7` defines a custom topology, which prevents memory hotplug.
+    pub(super) fn has_custom_numa(&self) -> bool {
+        !self.numa_nodes.is_empty()
     }
 
     /// A copy of this configuration with `settings`.

@@ -257,7 +257,7 @@ fn memory_hotplug(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
     if !config.numa {
         return refused("memory hotplug needs numa: 1");
     }
-    if config.custom_numa {
+    if config.has_custom_numa() {
         return refused(
             "memory hotplug does not work with a custom NUMA topology (numa0 to numa7)",
         );
@@ -284,8 +284,8 @@ fn numa(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
     if !config.numa {
         return None;
     }
-    if config.custom_numa {
-        return condition("a custom NUMA topology must fit the VM's cores and memory exactly");
+    if config.has_custom_numa() {
+        return custom_numa(config);
     }
     let boot = match plugs(config, Hotplug::Memory) {
         true => Ladder::for_config(config, node.limits.address_bits).fixed(),
@@ -299,6 +299,18 @@ fn numa(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
             )
         })
         .and_then(refused)
+}
+
+/// The memory of the nodes must add up to `memory` (Memory.pm:437). Their cores are not checked.
+fn custom_numa(config: &VmConfig) -> Option<Obstacle> {
+    let total: Option<Mib> = config.numa_nodes.values().copied().sum();
+    match total.filter(|total| *total != config.memory) {
+        Some(total) => refused(format!(
+            "its NUMA topology (numa0 to numa7) has {total}, but its memory is {}",
+            config.memory
+        )),
+        None => condition("a custom NUMA topology must fit the VM's cores and memory exactly"),
+    }
 }
 
 fn ladder(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
@@ -501,6 +513,18 @@ mod tests {
             refusal(&config(1_033_216))
                 .unwrap()
                 .contains("address bits")
+        );
+    }
+
+    #[test]
+    fn a_numa_topology_must_add_up_to_the_memory() {
+        let nodes = "numa0: cpus=0,memory=2048\nnuma1: cpus=1,memory=2048\n";
+        let refusal = |rest: &str| refusal(&VmConfig::parse(&format!("{nodes}{rest}")));
+        assert_eq!(refusal("numa: 1\nmemory: 4096\n"), None);
+        assert_eq!(refusal("memory: 8192\n"), None, "it is not in use");
+        assert_eq!(
+            refusal("numa: 1\nmemory: 8192\n").unwrap(),
+            "its NUMA topology (numa0 to numa7) has 4 GiB, but its memory is 8 GiB"
         );
     }
 

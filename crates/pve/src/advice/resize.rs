@@ -120,7 +120,7 @@ pub fn doubt(
     let keeps_topology = (to.max_vcpus(), to.memory) == (from.max_vcpus(), from.memory);
     let why = if keeps_topology {
         return None;
-    } else if to.custom_numa {
+    } else if to.has_custom_numa() {
         "its NUMA topology (numa0 to numa7) names its cores and its memory"
     } else if is_sized_by_args(to, resource) {
         "its args can name the present size"

@@ -18,7 +18,7 @@ fn a_recorded_running_vm_is_read_as_it_is() {
     assert_eq!(config.memory, Mib(2048));
     assert_eq!(config.balloon, Some(Mib(1024)));
     assert_eq!(config.shares, None);
-    assert!(config.has_balloon() && config.numa && !config.custom_numa);
+    assert!(config.has_balloon() && config.numa && !config.has_custom_numa());
     assert!(config.hotplug.contains(&Hotplug::Cpu));
     assert!(config.hotplug.contains(&Hotplug::Memory));
     assert_eq!(config.ostype, "l26");
@@ -183,7 +183,7 @@ fn a_virtio_card_on_a_bridge_uses_vhost() {
 fn the_options_that_rule_out_memory_hotplug_are_parsed() {
     let text = "numa0: cpus=0-1,memory=1024\nhugepages: 1024\nvirtiofs0: share\ncpulimit: 1.5";
     let config = VmConfig::parse(text);
-    assert!(config.custom_numa && config.virtiofs && !config.numa);
+    assert!(config.has_custom_numa() && config.virtiofs && !config.numa);
     assert_eq!(config.hugepages, Some(Hugepages::Gib1));
     assert_eq!(config.cpulimit, Some(Cores::milli(1500)));
     assert_eq!(VmConfig::parse("cpulimit: 0").cpulimit, None);

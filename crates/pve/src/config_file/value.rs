@@ -166,6 +166,12 @@ pub(crate) fn cpu_count(text: &str) -> Result<u32, &'static str> {
     u32::try_from(cpus.len()).map_err(|_| EXPECTED)
 }
 
+/// The `memory` of a `numaN` option.
+pub(super) fn numa_memory(text: &str) -> Option<Mib> {
+    let mut parts = text.split(',').map(str::trim);
+    mib(parts.find_map(|part| part.strip_prefix("memory="))?).ok()
+}
+
 /// The NUMA nodes of the host in `hostnodes` of a `numaN` option, if its policy is `bind`.
 pub(super) fn bound_nodes(text: &str) -> BTreeSet<u64> {
     let mut parts = text.split(',').map(str::trim);

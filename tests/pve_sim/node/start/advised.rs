@@ -146,12 +146,8 @@ fn followed(text: &str) -> Option<(Config, usize)> {
         all,
     );
     let mut config = options(text);
-    // Advice that does not claim to know the start need not repair a VM that does not start. The product takes the
-    // owner's NUMA topology as given, and does not check it.
-    let has_wrong_topology = |e: anyhow::Error| e.to_string().contains("equal to vm static memory");
-    if start(&config)
-        .is_err_and(|e| advice.start == vm_autoscale_model::Start::Unknown || has_wrong_topology(e))
-    {
+    // Advice that does not claim to know the start need not repair a VM that does not start.
+    if advice.start == vm_autoscale_model::Start::Unknown && start(&config).is_err() {
         return None;
     }
     for line in &advice.lines {
