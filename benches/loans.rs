@@ -2,7 +2,7 @@
 //!
 //! `cargo bench --workspace --bench loans` prints the time from the decision until the simulated QEMU has the higher target, with
 //! a `qm` of 1 s and of 17 s. `-- guest` finds the fastest rise that a real guest survives; it has the requirements of
-//! `tests/real`. Numbers after that word replace the rates that are tried.
+//! `tests/suites/real_guests`. Numbers after that word replace the rates that are tried.
 
 #![allow(
     clippy::unwrap_used,

@@ -3,7 +3,7 @@
 //!
 //! `cargo bench --workspace --bench onset` uses simulated nodes and prints p50 and p95 for 50 calm VMs that become busy, each at
 //! another phase of the second. `cargo bench --workspace --bench onset -- guest` does the same with 50 real QEMUs that run Linux in
-//! software emulation; it has the same requirements as `tests/real` and reports a missing one. The agent has its
+//! software emulation; it has the same requirements as `tests/suites/real_guests` and reports a missing one. The agent has its
 //! default settings. In both cases `qm` is that of pve-sim: it waits as long as in Proxmox VE, but without the second
 //! that Perl needs to start. Emulation makes the part of the guest longer than on a real node.
 //!

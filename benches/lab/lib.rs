@@ -1,7 +1,7 @@
 //! The comparison of the agent's policies with other rules and with the cheapest possible allocations, on the same
 //! demand and with the same prices.
 //!
-//! `benches/policy_scores` prints the numbers, and `tests/decisions/policy_scores` checks the goals.
+//! `benches/policy_scores` prints the numbers, and `tests/suites/decisions/policy_scores` checks the goals.
 
 #![allow(
     missing_docs,

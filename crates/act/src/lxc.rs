@@ -41,7 +41,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const STALLED: Duration = Duration::from_millis(100);
 /// The memory that a shrink must leave beside the memory that the kernel cannot reclaim. The value is an estimate
 /// for the start of a small program. Without this room, the kernel killed a process in one run of
-/// `tests/real/containers.rs`, in which some shrinks left only 1 MiB.
+/// `tests/suites/real_guests/containers.rs`, in which some shrinks left only 1 MiB.
 const LEAST_ROOM: Mib = Mib(8);
 
 const NO_LIMIT: &str = "the container runs without a memory limit";

@@ -1,0 +1,343 @@
+//! Stories of containers on a real kernel: the agent runs inside a Linux guest, on control groups of that kernel.
+//!
+//! `pct` is the simulated one, which writes the same files in the same order. All else is real: the effect of a limit, the
+//! shortage of programs, and the counters of the kernel.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use crate::{PATIENCE, support};
+use support::guest::{Serial, Turn, turn};
+use support::{Node, Vm, eventually_within, pause};
+
+/// Containers that wait for memory, one after the other. The guest has no room for more of them.
+const WAITING: std::ops::Range<u32> = 204..207;
+
+/// The agent decides every second and gives back without watching first.
+const CONFIG: &str = "check_interval: 1s
+profiles:
+  default:
+    watch_first: 0s
+    hand_hold: 0s
+    cooldown: {up: 1s, down: 3s}
+    policy: threshold
+    threshold: {stabilization: {down: 3s}}
+    memory: {min: 128MiB, max: 2GiB, low: 50%}
+vms:
+  202: {policy: adaptive, memory: {max: 256MiB}}
+  203: {cpu: {method: cpulimit, min: 0.5}}
+  207: {mode: recommend, policy: adaptive, cpu: {max: 2}, memory: {method: off}}
+host: {reserve_memory: 64MiB, max_memory: 100%, max_cpu: 100%}
+";
+
+/// A guest with the agent in it.
+struct Stage {
+    _node: Node,
+    serial: Serial,
+    _turn: Turn,
+    _dir: support::Scratch,
+}
+
+impl Stage {
+    /// Boots it, with containers of these sizes in MiB.
+    fn with(containers: &[(u32, u64)]) -> Self {
+        let dir = support::Scratch::new();
+        let mut turn = turn();
+        turn.spec.initrd = with_agent(&turn.spec.initrd, dir.path());
+        let vm = Vm::new(101).cores(2).vcpus(2).memory(3072);
+        let vm = vm.without("hotplug").without("numa").without("balloon");
+        let node = Node::with([vm.real(&turn)]);
+        let mut serial = Serial::connect(&node.path("run/qemu-server/101.serial0"));
+        let list = containers.iter().map(|(id, mib)| format!(" {id}:{mib}"));
+        serial.run(&format!("node-up{}", list.collect::<String>()));
+        Self {
+            _node: node,
+            serial,
+            _turn: turn,
+            _dir: dir,
+        }
+    }
+
+    /// Starts the agent.
+    fn agent(&mut self) {
+        let config = CONFIG.replace('\n', "\\n");
+        let file = "/node/etc/vm-autoscale/config.yaml";
+        self.serial
+            .run(&format!("printf %b '{config}' > {file}; chmod 640 {file}"));
+        self.serial
+            .run("vm-autoscale --root /node run > /tmp/agent 2>&1 &");
+    }
+
+    /// A number in a file of a container's control group; the first of the line that begins with `key`, if one is given.
+    fn number(&mut self, ct: u32, file: &str, key: &str) -> u64 {
+        let path = format!("/node/sys/fs/cgroup/lxc/{ct}/{file}");
+        match key {
+            "" => self.serial.number(&format!("cat {path}")),
+            key => self
+                .serial
+                .number(&format!("awk '$1 == \"{key}\" {{print $2}}' {path}")),
+        }
+    }
+
+    fn limit(&mut self, ct: u32) -> u64 {
+        self.number(ct, "memory.max", "") >> 20
+    }
+
+    fn oom_kills(&mut self, ct: u32) -> u64 {
+        self.number(ct, "memory.events", "oom_kill")
+    }
+
+    #[track_caller]
+    fn eventually(&mut self, what: &str, mut is_so: impl FnMut(&mut Self) -> bool) {
+        let until = Instant::now() + PATIENCE;
+        while !is_so(self) {
+            assert!(Instant::now() < until, "not yet: {what}\n{}", self.log());
+            pause(Duration::from_secs(1));
+        }
+    }
+
+    /// Lets a container read so many MiB of the disk again and again.
+    fn reads(&mut self, ct: u32, mib: u32) {
+        // The kernel drops the cache of a disk that no process holds open.
+        let reads = format!(
+            "exec 3</dev/vda; while :; do dd if=/dev/vda of=/dev/null bs=1M count={mib}; done"
+        );
+        self.serial
+            .run(&format!("inside {ct} sh -c '{reads}' >/dev/null 2>&1 &"));
+    }
+
+    /// The end of the agent's log, for a test that failed.
+    fn log(&mut self) -> String {
+        self.serial.run("tail -n 30 /tmp/agent")
+    }
+}
+
+/// The guest's initial file system with the agent, the simulated `pct` and their libraries.
+#[allow(
+    clippy::disallowed_methods,
+    reason = "a test waits for a program that ends at once"
+)]
+fn with_agent(initrd: &Path, dir: &Path) -> PathBuf {
+    let root = dir.join("root");
+    fs::create_dir_all(root.join("bin")).unwrap();
+    let programs = [
+        crate::support::programs::agent(),
+        crate::support::programs::simulator(),
+    ];
+    let mut libraries = BTreeSet::new();
+    for program in &programs {
+        let name = program.file_name().unwrap();
+        run(Command::new("strip")
+            .args(["-o"])
+            .arg(root.join("bin").join(name))
+            .arg(program));
+        let text = Command::new("ldd").arg(program).output().unwrap();
+        let text = String::from_utf8(text.stdout).unwrap();
+        let paths = text.split_whitespace().filter(|word| word.starts_with('/'));
+        libraries.extend(paths.map(str::to_owned));
+    }
+    for library in libraries {
+        let copy = root.join(&library[1..]);
+        fs::create_dir_all(copy.parent().unwrap()).unwrap();
+        fs::copy(&library, copy).unwrap();
+    }
+    for script in ["node-up", "inside", "reaction"] {
+        let source = crate::support::repository().join("tests/models/guest_image");
+        let copy = root.join("bin").join(script);
+        fs::copy(source.join(script), &copy).unwrap();
+        fs::set_permissions(copy, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    // The kernel unpacks archives that follow each other one by one.
+    let both = dir.join("initrd");
+    fs::copy(initrd, &both).unwrap();
+    let archive = format!("find . | cpio -o -H newc --quiet >> '{}'", both.display());
+    run(Command::new("sh").arg("-c").arg(archive).current_dir(&root));
+    both
+}
+
+fn run(command: &mut Command) {
+    let status = command.stdin(Stdio::null()).status().unwrap();
+    assert!(status.success(), "{command:?}");
+}
+
+/// Ends all programs of a container.
+fn end(stage: &mut Stage, ct: u32) {
+    let kill = format!("echo 1 >/node/sys/fs/cgroup/lxc/{ct}/ns/cgroup.kill");
+    stage.serial.run(&kill);
+}
+
+/// A program takes 25 MB a second. The agent decides each second, and a container of 512 MiB has 50 MiB above the threshold:
+/// a program that takes them faster can be killed before the agent sees it.
+fn memory_grows_ahead_of_a_program_that_takes_it(stage: &mut Stage) {
+    // As a container of Docker in this one.
+    let nested = "ns/docker/x";
+    stage
+        .serial
+        .run(&format!("mkdir -p /node/sys/fs/cgroup/lxc/200/{nested}"));
+    stage.serial.run(&format!(
+        "GROUP={nested} inside 200 hog 700 25 >/tmp/hog 2>&1 &"
+    ));
+    stage.eventually("the program has all that it wants", |s| {
+        assert_eq!(s.oom_kills(200), 0, "{}", s.log());
+        s.serial.run("cat /tmp/hog") == "has 700 MiB"
+    });
+    stage.eventually("the configuration says what the kernel has", |s| {
+        let conf = s.serial.run("cat /node/etc/pve/local/lxc/200.conf");
+        let limit = s.limit(200);
+        limit > 700 && conf.contains(&format!("memory: {limit}"))
+    });
+    end(stage, 200);
+}
+
+/// A container that reads 400 MiB again and again, and has room for 250 of them, waits for memory. It gets more within a
+/// second. Other work of this machine only makes that longer, so the quickest of three counts. An agent without
+/// optimisation is too slow for that in an emulated guest, and has the three seconds of a VM; `tests/suites/campaign` optimises.
+fn a_container_that_waits_for_memory_grows_within_a_second(stage: &mut Stage) {
+    let mut reactions = Vec::new();
+    for ct in WAITING {
+        stage.serial.run(&format!("reaction {ct} >/tmp/reaction &"));
+        stage.reads(ct, 400);
+        stage.eventually("the guest has room for the files", |s| s.limit(ct) > 420);
+        assert_eq!(stage.oom_kills(ct), 0, "{}", stage.log());
+        stage.eventually("the wait is measured", |s| {
+            !s.serial.run("cat /tmp/reaction").is_empty()
+        });
+        reactions.push(stage.serial.number("cat /tmp/reaction") * 10);
+        end(stage, ct);
+    }
+    eprintln!("waited for more memory, in ms: {reactions:?}");
+    let quickest = reactions.into_iter().min();
+    let goal = if cfg!(debug_assertions) { 3000 } else { 1000 };
+    assert!(quickest.is_some_and(|ms| ms <= goal), "{}", stage.log());
+}
+
+/// Idle memory is taken in steps. A tmpfs is need, although Proxmox VE counts it as cache.
+fn a_full_tmpfs_stays_with_its_container(stage: &mut Stage) {
+    stage.eventually("memory was taken", |s| s.limit(201) < 1300);
+    for _ in 0..10 {
+        pause(Duration::from_secs(1));
+        assert!(stage.limit(201) > 400 + 500, "{}", stage.log());
+    }
+    assert_eq!(stage.oom_kills(201), 0, "{}", stage.log());
+    end(stage, 201);
+}
+
+/// The same at the most that the container may have: the agent knows that it is short although its programs need 2 MiB.
+fn a_container_that_thrashes_at_its_maximum_is_recognised(stage: &mut Stage) {
+    stage.reads(202, 400);
+    stage.eventually("the maximum is named", |s| {
+        let explained = s.serial.run("vm-autoscale --root /node explain 202");
+        explained.contains("the maximum is 256 MiB")
+    });
+    stage.eventually("the kernel reads dropped files again", |s| {
+        s.number(202, "memory.stat", "workingset_refault_file") > 1000
+    });
+    assert_eq!(stage.limit(202), 256);
+    end(stage, 202);
+}
+
+fn a_quota_follows_the_load_and_is_released(stage: &mut Stage) {
+    let quota = |s: &mut Stage| s.serial.run("cat /node/sys/fs/cgroup/lxc/203/cpu.max");
+    stage.eventually("an idle one gets little", |s| quota(s) == "50000 100000");
+    stage.serial.run("inside 203 burn &");
+    stage.serial.run("inside 203 burn &");
+    stage.eventually("a busy one gets more than a CPU", |s| {
+        let quota = quota(s);
+        let most = quota.split(' ').next().unwrap_or_default();
+        most == "max" || most.parse().is_ok_and(|most: u64| most > 100_000)
+    });
+    end(stage, 203);
+    stage.serial.run("vm-autoscale --root /node release 203");
+    assert_eq!(quota(stage), "max 100000", "it had none before");
+}
+
+/// One busy thread waits under a limit of 0.1 cores. Without its throttled time, the policy would guess 0.4 cores. The story
+/// reads the wanted size, because the node can have less room than that.
+fn the_throttled_time_shows_the_need_of_a_container(stage: &mut Stage) {
+    let wanted = "vm-autoscale --root /node explain 207 --output-format json-pretty | grep -m1 '\"wanted\"' | tr -dc 0-9.; echo";
+    stage.eventually("the policy wants a whole CPU", |s| {
+        let cores = s.serial.run(wanted).parse::<f64>();
+        cores.is_ok_and(|cores| cores >= 1.0)
+    });
+    end(stage, 207);
+}
+
+#[test]
+#[ignore = "needs QEMU, busybox, cpio and a kernel in target/guest"]
+fn the_agent_gives_containers_of_a_real_kernel_what_they_need() {
+    let mut containers = vec![(200, 512), (201, 1600), (202, 256), (203, 256), (207, 256)];
+    containers.extend(WAITING.map(|id| (id, 256)));
+    let mut stage = Stage::with(&containers);
+    stage
+        .serial
+        .run("inside 201 dd if=/dev/zero of=/ram/file bs=1M count=400");
+    stage
+        .serial
+        .run("/node/usr/sbin/pct set 207 --cpulimit 0.1");
+    stage.serial.run("inside 207 burn &");
+    stage.agent();
+    stage.eventually("the agent watches", |s| !s.log().is_empty());
+    the_throttled_time_shows_the_need_of_a_container(&mut stage);
+    a_full_tmpfs_stays_with_its_container(&mut stage);
+    memory_grows_ahead_of_a_program_that_takes_it(&mut stage);
+    a_container_that_waits_for_memory_grows_within_a_second(&mut stage);
+    a_container_that_thrashes_at_its_maximum_is_recognised(&mut stage);
+    a_quota_follows_the_load_and_is_released(&mut stage);
+}
+
+#[test]
+#[ignore = "needs QEMU, busybox, cpio and a kernel in target/guest"]
+fn random_shrinks_kill_no_process() {
+    let seed = support::seed();
+    let times: u32 = std::env::var("VM_AUTOSCALE_SHRINKS").map_or(10, |text| text.parse().unwrap());
+    let containers: Vec<(u32, u64)> = (200..250).map(|id| (id, 96)).collect();
+    let mut stage = Stage::with(&containers);
+    for (id, _) in &containers {
+        // Between 10 and 34 MiB of processes, every third with a tmpfs and every fourth with files besides.
+        let mib = 10 + id % 25;
+        stage
+            .serial
+            .run(&format!("inside {id} hog {mib} 100 >/tmp/hog{id} &"));
+        if id % 3 == 0 {
+            let file = format!("of=/ram/{id} bs=1M count=20");
+            stage
+                .serial
+                .run(&format!("inside {id} dd if=/dev/zero {file}"));
+        }
+        if id % 4 == 0 {
+            let reads = "exec 3</dev/vda; while :; do dd if=/dev/vda of=/dev/null bs=1M count=15; sleep 5; done";
+            stage
+                .serial
+                .run(&format!("inside {id} sh -c '{reads}' >/dev/null 2>&1 &"));
+        }
+    }
+    stage.eventually("all programs have their memory", |s| {
+        s.serial.number("cat /tmp/hog* | grep -c has") == containers.len() as u64
+    });
+    let random = format!("--containers 200-249 --times {times} --seed {seed}");
+    stage.serial.run(&format!(
+        "pve-sim shrinks --root /node {random} >/tmp/shrinks 2>&1 &"
+    ));
+    let all = format!("shrinks {}", times as usize * containers.len());
+    // The limit only ends a test that hangs. In a campaign, the emulated guest shares the machine with many nodes.
+    let time_limit = Duration::from_secs(450) * times;
+    eventually_within(time_limit, "all shrinks are done", || {
+        pause(Duration::from_secs(2));
+        stage.serial.run("cat /tmp/shrinks").contains(&all)
+    });
+    let output = stage.serial.run("cat /tmp/shrinks");
+    eprintln!("{output}");
+    for (id, _) in &containers {
+        assert_eq!(stage.oom_kills(*id), 0, "CT {id}");
+    }
+    assert!(output.contains(" other 0"));
+    assert!(!output.contains("applied 0") && !output.contains("undone 0"));
+    // The same without the agent's care: the kernel kills within a second.
+    let below = "echo 5M >/node/sys/fs/cgroup/lxc/200/memory.max; sleep 2";
+    stage.serial.run(below);
+    assert!(stage.oom_kills(200) > 0, "a shrink below the need kills");
+}

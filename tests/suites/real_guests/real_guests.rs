@@ -1,0 +1,19 @@
+//! Stories with a real QEMU and a real Linux, in software emulation.
+//!
+//! Ignored unless asked for (`cargo test --workspace --test real_guests -- --ignored`): they need QEMU, busybox, cpio and a kernel, and fail
+//! without. For the kernel, unpack Debian's linux-image-cloud-amd64 into `target/guest`. They want a machine of their own.
+
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    reason = "what fails here fails the test"
+)]
+
+mod containers;
+mod guest_agent;
+mod guests;
+mod prepare;
+use vm_autoscale_support as support;
+
+/// Software emulation is slow, and the machine may be busy.
+const PATIENCE: std::time::Duration = std::time::Duration::from_secs(240);

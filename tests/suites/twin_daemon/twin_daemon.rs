@@ -1,0 +1,77 @@
+//! The days of the twin test in real time: each runs on two simulated nodes, of which one has the real daemon. The times
+//! in which nothing happens are left out, so the load is never constant, and the third property is not checked.
+
+#![allow(clippy::unwrap_used, reason = "what fails here fails the test")]
+
+mod stage;
+
+use std::thread;
+
+use stage::{Outcome, Stage};
+use vm_autoscale_twin::day::{Day, time};
+use vm_autoscale_twin::{generate, run, shortest};
+
+/// The failures of `day` on the simulated nodes, with the end of the daemon's log.
+fn failures(day: &Day) -> Vec<String> {
+    let (
+        twin,
+        Outcome {
+            harms,
+            unrestored,
+            log,
+        },
+    ) = thread::scope(|scope| {
+        let twin = scope.spawn(|| Stage::new(day, false).play());
+        let with_agent = Stage::new(day, true).play();
+        (twin.join().unwrap(), with_agent)
+    });
+    let new = harms.into_iter().filter(|harm| {
+        let is_in_twin = twin
+            .harms
+            .iter()
+            .any(|it| (it.vm, &it.what) == (harm.vm, &harm.what));
+        !if day.is_packed {
+            harm.is_beyond_help
+        } else {
+            is_in_twin
+        }
+    });
+    let new = new.map(|harm| format!("{} VM {}: {}", time(harm.at), harm.vm, harm.what));
+    let mut failures = Vec::from_iter(new.chain(unrestored));
+    let changes = log.lines().filter(|line| line.contains('→')).count();
+    println!(
+        "seed {}: {} events, {changes} changes",
+        day.seed,
+        day.events.len()
+    );
+    if !failures.is_empty() {
+        failures.push(log);
+    }
+    failures
+}
+
+#[test]
+#[ignore = "takes over half an hour; tests/suites/campaign runs it"]
+fn the_daemon_passes_the_days_that_pass_in_virtual_time() {
+    let count = std::env::var("TWIN_DAYS").map_or(4, |days| days.parse().unwrap());
+    let days = (vm_autoscale_support::seed()..).map(generate::day);
+    let days = Vec::from_iter(days.filter(|day| run(day).failures.is_empty()).take(count));
+    let report = |day: &Day| {
+        let found = failures(day);
+        if found.is_empty() {
+            return String::new();
+        }
+        // Each try takes minutes.
+        let day = match std::env::var_os("TWIN_SHRINK") {
+            Some(_) => shortest(day, |day| !failures(day).is_empty()),
+            None => day.clone(),
+        };
+        format!("\n{day}{}\n", found.join("\n"))
+    };
+    let reports: String = thread::scope(|scope| {
+        let threads = Vec::from_iter(days.iter().map(|day| scope.spawn(move || report(day))));
+        threads.into_iter().map(|it| it.join().unwrap()).collect()
+    });
+    println!("{count} compressed days");
+    assert!(reports.is_empty(), "{reports}");
+}
