@@ -2,40 +2,81 @@
 
 #![allow(clippy::unwrap_used, reason = "what fails here fails the test")]
 
-use std::collections::BTreeMap;
+mod known;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
+use std::ops::Range;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use vm_autoscale_model::failover::FailoverAnswer;
-use vm_autoscale_twin::day::time;
-use vm_autoscale_twin::failover::Loss;
-use vm_autoscale_twin::judge::{Failure, Kind};
-use vm_autoscale_twin::{Run, generate, run, run_until, shortest};
+use vm_autoscale_twin::day::{Day, time};
+use vm_autoscale_twin::failover::Failover;
+use vm_autoscale_twin::generate::{self, SLOW_CACHE};
+use vm_autoscale_twin::judge::{Failure, Findings, Kind};
+use vm_autoscale_twin::summary::Summary;
+use vm_autoscale_twin::{Run, run, run_every_second, run_until, shortest};
 
-/// The kinds of failures that the agent still has. Each must occur in the hundred days, and no other may.
-const STILL_FAILING: &[Kind] = &[];
-
-const DAYS: u64 = 100;
+const DEFAULT_SEEDS: Range<u64> = 1..101;
+/// The groups of overcommitted days, by the configured sizes as a percentage of the node's memory.
+const BANDS: [(&str, Range<i64>); 4] = [
+    ("1.2 to 1.4", 0..140),
+    ("1.4 to 1.6", 140..160),
+    ("1.6 to 1.8", 160..180),
+    ("1.8 and more", 180..i64::MAX),
+];
 /// The number of the agent's last actions that a report shows.
 const ACTIONS: usize = 15;
 
-fn variable(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|value| value.parse().unwrap())
+fn seeds() -> Range<u64> {
+    let variable = |name| {
+        std::env::var(name)
+            .ok()
+            .map(|value| value.parse::<u64>().unwrap())
+    };
+    match (variable("TWIN_SEED"), variable("TWIN_DAYS")) {
+        (None, None) => DEFAULT_SEEDS,
+        (first, days) => {
+            let first = first.unwrap_or(DEFAULT_SEEDS.start);
+            first..first + days.unwrap_or(1)
+        }
+    }
 }
 
-fn first_of(run: &Run, kind: Kind) -> Option<&Failure> {
-    run.failures.iter().find(|failure| failure.kind == kind)
+/// The results of `play` for all seeds, in their order. It runs on all cores.
+fn for_all_seeds<T: Send>(play: impl Fn(u64) -> T + Sync) -> Vec<T> {
+    let (seeds, results) = (Mutex::new(seeds()), Mutex::new(BTreeMap::new()));
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().unwrap().get() {
+            scope.spawn(|| {
+                for seed in std::iter::from_fn(|| seeds.lock().unwrap().next()) {
+                    let result = play(seed);
+                    results.lock().unwrap().insert(seed, result);
+                }
+            });
+        }
+    });
+    results.into_inner().unwrap().into_values().collect()
 }
 
-/// The shortest list of events with which the day of `seed` has a failure of this `kind`, and what the agent did before it.
-fn report(seed: u64, kind: Kind) -> String {
-    let mut day = generate::day(seed);
-    let last = first_of(&run(&day), kind).unwrap().at + 600;
-    day.events.retain(|event| event.at <= last);
-    let day = shortest(&day, |day| first_of(&run_until(day, last), kind).is_some());
-    let run = run_until(&day, last);
-    let Failure { at, what, .. } = first_of(&run, kind).unwrap();
-    let before = &run.log[..run.log.partition_point(|(second, _)| second <= at)];
+/// Writes past the capture of the test harness, so that a passing run shows `summary` too.
+fn show(title: &str, summary: &Summary<'_>) {
+    let Range { start, end } = seeds();
+    let text = format!("\n{title}, seeds {start} to {}\n{summary}\n", end - 1);
+    std::io::stderr().write_all(text.as_bytes()).unwrap();
+}
+
+fn first_of(findings: &Findings, kind: Kind) -> Option<&Failure> {
+    findings
+        .failures
+        .iter()
+        .find(|failure| failure.kind == kind)
+}
+
+/// The first failure of this `kind` in `day`, and what the agent did before it.
+fn describe(day: &Day, findings: &Findings, kind: Kind) -> String {
+    let Failure { at, what, .. } = first_of(findings, kind).unwrap();
+    let before = &findings.log[..findings.log.partition_point(|(second, _)| second <= at)];
     let actions = before[before.len().saturating_sub(ACTIONS)..].iter();
     let actions: String = actions
         .map(|(at, action)| format!("  {} {action}\n", time(*at)))
@@ -46,96 +87,161 @@ fn report(seed: u64, kind: Kind) -> String {
     )
 }
 
-#[test]
-fn the_agent_fails_in_no_other_way_than_the_listed_ones() {
-    let (seed, days) = (variable("TWIN_SEED"), variable("TWIN_DAYS"));
-    let first = seed.unwrap_or(1);
-    let end = first + days.unwrap_or(if seed.is_some() { 1 } else { DAYS });
-    let (next, runs) = (AtomicU64::new(first), Mutex::new(BTreeMap::new()));
-    std::thread::scope(|scope| {
-        for _ in 0..std::thread::available_parallelism().unwrap().get() {
-            scope.spawn(|| {
-                let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-                for seed in seeds.take_while(|seed| *seed < end) {
-                    let run = run(&generate::day(seed));
-                    runs.lock().unwrap().insert(seed, run);
-                }
-            });
-        }
+/// The same for the shortest list of events with which `day` still has such a failure.
+fn describe_shortest(day: &Day, findings: &Findings, kind: Kind) -> String {
+    let last = match kind {
+        // Both runs count until the end.
+        Kind::WorseDay => u32::MAX,
+        _ => first_of(findings, kind).unwrap().at + 600,
+    };
+    let mut day = day.clone();
+    day.events.retain(|event| event.at <= last);
+    let day = shortest(&day, |day| {
+        first_of(&run_until(day, last).with_agent, kind).is_some()
     });
+    describe(&day, &run_until(&day, last).with_agent, kind)
+}
 
-    let runs = runs.into_inner().unwrap();
-    let mut seeds: BTreeMap<Kind, Vec<u64>> = BTreeMap::new();
-    for (seed, run) in &runs {
-        for failure in &run.failures {
-            let seeds = seeds.entry(failure.kind).or_default();
-            seeds.push(*seed);
-            seeds.dedup();
+/// Compares the failures of `days` with the `known` ones. `column` tells in which of the two numbers a day counts.
+fn check(
+    days: &[(&Day, &Findings)],
+    known: known::List,
+    column: fn(&Day) -> bool,
+    report: fn(&Day, &Findings, Kind) -> String,
+) {
+    let mut counts = BTreeMap::from_iter(known.iter().map(|(kind, _)| (*kind, [0, 0])));
+    let mut seeds_of: BTreeMap<Kind, BTreeSet<u64>> = BTreeMap::new();
+    for (day, findings) in days {
+        for Failure { kind, .. } in &findings.failures {
+            counts.entry(*kind).or_default()[usize::from(column(day))] += 1;
+            seeds_of.entry(*kind).or_default().insert(day.seed);
         }
     }
-    let (ticks, actions) = runs
-        .values()
-        .fold((0, 0), |sum, it| (sum.0 + it.ticks, sum.1 + it.log.len()));
-    println!(
-        "{} virtual days, {ticks} ticks, {actions} changes and commands",
-        runs.len()
-    );
+    let listed = |kind: Kind| known.iter().find(|(known, _)| *known == kind);
+    let first_new = seeds_of.keys().find(|kind| listed(**kind).is_none());
     let shown = std::env::var("TWIN_SHOW").ok();
-    let mut wrong = Vec::new();
-    for (kind, seeds) in &seeds {
-        println!("{kind:?} with the seeds {seeds:?}");
-        if !STILL_FAILING.contains(kind) {
-            wrong.push(format!("{kind:?} is new"));
-        }
-    }
-    // The search for the shortest list runs a day dozens of times, so only the first new kind gets a report.
-    let new = seeds.keys().find(|kind| !STILL_FAILING.contains(kind));
-    for (kind, seeds) in &seeds {
-        let is_named = |names: &String| names.split(',').any(|name| name == format!("{kind:?}"));
-        if shown.as_ref().map_or(new == Some(kind), is_named) {
-            println!("{}", report(seeds[0], *kind));
-        }
-    }
-    if seed.or(days).is_none() {
-        let mended = STILL_FAILING
-            .iter()
-            .filter(|kind| !seeds.contains_key(kind));
-        wrong.extend(
-            mended.map(|kind| format!("{kind:?} no longer fails: remove it from STILL_FAILING")),
+    for (kind, seeds) in &seeds_of {
+        let first = Vec::from_iter(seeds.iter().take(20));
+        println!(
+            "{kind:?} on {} days, first with the seeds {first:?}",
+            seeds.len()
         );
+        // The search for the shortest list runs a day dozens of times, so only the first new kind gets a report.
+        let is_named = |names: &String| names.split(',').any(|name| name == format!("{kind:?}"));
+        if shown.as_ref().map_or(first_new == Some(kind), is_named) {
+            let (day, findings) = days.iter().find(|(day, _)| day.seed == *first[0]).unwrap();
+            println!("{}", report(day, findings, *kind));
+        }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("; "));
+
+    let mut wrong = String::new();
+    for (kind, count) in &counts {
+        match listed(*kind) {
+            None => wrong += &format!("    ({kind:?}, {count:?}), // new\n"),
+            Some((_, was)) if was != count && seeds() == DEFAULT_SEEDS => {
+                wrong += &format!("    ({kind:?}, {count:?}), // was {was:?}\n");
+            }
+            Some(_) => {}
+        }
+    }
+    assert!(
+        wrong.is_empty(),
+        "these rows differ from tests/suites/twin/known.rs:\n{wrong}"
+    );
 }
 
 #[test]
-fn a_node_fails_after_yes_or_with_the_agent_and_nothing_is_killed() {
-    let (seed, days) = (variable("TWIN_SEED"), variable("TWIN_DAYS"));
-    let first = seed.unwrap_or(1);
-    let (mut broken, mut with_agent, mut saved) = (Vec::new(), 0, 0);
-    for seed in first..first + days.unwrap_or(if seed.is_some() { 1 } else { DAYS }) {
-        let loss = Loss::draw(seed);
-        let alone = loss.damage(false);
-        let damage = match loss.answer {
-            FailoverAnswer::Yes => (alone.filter(|_| !loss.has_loans())).or(loss.damage(true)),
-            _ => {
-                with_agent += 1;
-                saved += usize::from(alone.is_some());
-                loss.damage(true)
-            }
+fn the_agent_fails_in_no_other_way_than_the_listed_ones() {
+    let runs = for_all_seeds(|seed| {
+        let day = generate::day(seed);
+        let run = run(&day);
+        (day, run)
+    });
+    let group = |has: &dyn Fn(&Day) -> bool| {
+        Vec::from_iter(runs.iter().filter(|(day, _)| has(day)).map(|(_, run)| run))
+    };
+    let fitting = group(&|day| day.sizes_fit);
+    let mut groups = vec![
+        ("sizes fit", fitting.clone()),
+        ("overcommitted", group(&|day| !day.sizes_fit)),
+    ];
+    for (heading, band) in BANDS {
+        groups.push((
+            heading,
+            group(&|day| !day.sizes_fit && band.contains(&day.overcommit())),
+        ));
+    }
+    show("Days of the twin test", &Summary(groups));
+
+    let days = Vec::from_iter(runs.iter().map(|(day, run)| (day, &run.with_agent)));
+    check(&days, known::DAYS, |day| !day.sizes_fit, describe_shortest);
+}
+
+#[test]
+fn a_failover_after_a_yes_fails_in_no_other_way_than_the_listed_ones() {
+    let runs = for_all_seeds(|seed| {
+        let failover = Failover::draw(seed);
+        let (with_agent, without) = (failover.run(true), failover.run(false));
+        (
+            failover,
+            Run {
+                with_agent,
+                without,
+            },
+        )
+    });
+    let group = |answer, is_slow| {
+        let has = |failover: &Failover| {
+            failover.answer == answer && (failover.day.cache_speed <= SLOW_CACHE) == is_slow
         };
-        if let Some(damage) = damage {
-            if broken.is_empty() {
-                println!("After {:?}:\n{}{damage}", loss.answer.words(), loss.day);
-            }
-            broken.push((seed, damage.lines().next().unwrap().to_owned()));
+        Vec::from_iter(
+            runs.iter()
+                .filter(|(failover, _)| has(failover))
+                .map(|(_, run)| run),
+        )
+    };
+    let groups = vec![
+        ("yes, slow", group(FailoverAnswer::Yes, true)),
+        ("yes, fast", group(FailoverAnswer::Yes, false)),
+        ("balloon, slow", group(FailoverAnswer::WithAgent, true)),
+        ("balloon, fast", group(FailoverAnswer::WithAgent, false)),
+    ];
+    let title =
+        "Failovers after \"yes\" and \"yes, with ballooning\", with slow and fast page caches";
+    show(title, &Summary(groups));
+
+    let (mut ballooning, mut killed_without) = (0, 0);
+    for (failover, Run { without, .. }) in &runs {
+        if failover.answer == FailoverAnswer::WithAgent {
+            ballooning += 1;
+            killed_without += usize::from(without.has_loss());
+        } else if !failover.has_reduced_guests() {
+            let (day, failures) = (&failover.day, &without.failures);
+            assert!(
+                failures.is_empty(),
+                "\"yes\" must hold without the agent:\n{day}{failures:#?}"
+            );
         }
     }
-    println!(
-        "{with_agent} days with the answer \"with the agent\"; without it, {saved} have a kill"
-    );
-    assert!(broken.is_empty(), "the promise is broken: {broken:#?}");
     assert!(
-        seed.is_some() || saved * 2 > with_agent,
+        runs.len() < 100 || killed_without * 2 > ballooning,
         "the days are too easy"
     );
+    let days = Vec::from_iter(
+        runs.iter()
+            .map(|(failover, run)| (&failover.day, &run.with_agent)),
+    );
+    check(
+        &days,
+        known::FAILOVERS,
+        |day| day.cache_speed > SLOW_CACHE,
+        describe,
+    );
+}
+
+#[test]
+fn skipping_the_time_at_rest_changes_no_finding() {
+    for day in seeds().take(2).map(generate::day) {
+        assert!(run(&day) == run_every_second(&day), "{day}");
+    }
 }

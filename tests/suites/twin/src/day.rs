@@ -8,14 +8,18 @@ pub const END: u32 = 24 * 3600;
 pub const OWN_USE: i64 = 2048;
 /// The memory of a QEMU process beside that of its guest.
 pub const QEMU: i64 = 150;
-/// The tag of the profile whose guests may grow to twice their owner's size. All other settings are the built-in ones.
+/// The tag of the profile whose guests may grow to twice their configured size. All other settings are the built-in ones.
 pub const LARGE: &str = "autoscale-large";
+/// The tag of the profile with `shrink: always`. Without that setting, the agent never reduces a container.
+pub const SHRINKING: &str = "autoscale-shrinking";
+/// The speed at which an ordinary job on KVM fills the page cache of its guest, in MiB a second.
+pub const CACHES_FILL: i64 = 300;
 
 #[derive(Debug, Clone)]
 pub struct Day {
     pub seed: u64,
-    /// Whether only the needs of the guests fit into the node, and not their configured sizes.
-    pub is_packed: bool,
+    /// Whether the node has the memory for its reserve and for the configured sizes of all guests that ever run.
+    pub sizes_fit: bool,
     pub memory: i64,
     pub guests: Vec<Guest>,
     /// The second from which the guests read their files.
@@ -28,7 +32,7 @@ pub struct Day {
     pub last_commands: [Command; 2],
 }
 
-/// A VM as its owner created it.
+/// A VM or a container as the admin created it.
 #[derive(Debug, Clone)]
 pub struct Guest {
     pub id: u32,
@@ -38,7 +42,7 @@ pub struct Guest {
     pub cores: u32,
     /// The tag by which the guest opts in.
     pub tag: Option<&'static str>,
-    pub is_windows: bool,
+    pub system: System,
     /// Whether the kernel reports its stalls, reclaim and kills.
     pub reports_stalls: bool,
     pub onlines_modules: bool,
@@ -48,6 +52,16 @@ pub struct Guest {
     /// The size of the files that the guest reads into its cache.
     pub files: i64,
     pub begins: Begins,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum System {
+    Linux,
+    Windows,
+    /// A container without swap. Its programs can use transparent huge pages, with which they pass the soft limit at once.
+    Container {
+        has_huge_pages: bool,
+    },
 }
 
 /// The place of a guest at midnight.
@@ -76,7 +90,11 @@ pub enum What {
         speed: i64,
         lasts: u32,
     },
-    /// The guest wants twice its owner's cores.
+    /// For `lasts` seconds, all guests read more files than they have memory, at [`CACHES_FILL`] each.
+    CachesFill {
+        lasts: u32,
+    },
+    /// The guest wants twice its configured cores.
     Busy {
         vm: u32,
         lasts: u32,
@@ -91,7 +109,12 @@ pub enum What {
     RebootInside {
         vm: u32,
     },
-    NodeReboot,
+    /// The node loses its power and boots again.
+    NodeReset,
+    /// The node shuts its guests down one after the other, which takes `each` seconds for each, and boots again.
+    NodeShutdown {
+        each: u32,
+    },
     /// High availability starts a guest of a failed node here.
     Failover {
         vm: u32,
@@ -113,7 +136,7 @@ pub enum What {
         vm: u32,
         edit: Edit,
     },
-    /// A command of vm-autoscale. The twin ignores it.
+    /// A command of vm-autoscale. The day without the agent leaves it out.
     Command {
         vm: u32,
         command: Command,
@@ -123,6 +146,7 @@ pub enum What {
 /// A condition that hinders the agent for a while.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trouble {
+    /// The lock of a backup. For a stopped VM, `vzdump` also starts a QEMU that never executes the guest.
     Backup {
         vm: u32,
     },
@@ -131,6 +155,8 @@ pub enum Trouble {
     /// Each `qm` takes 17 s.
     SlowQm,
     FailingQm,
+    /// The CPUs of the node are overloaded, so balloons inflate slowly.
+    Overload,
     AgentDown,
     Pause,
 }
@@ -142,20 +168,73 @@ pub enum Edit {
     /// A playbook sets `cores` to the number in its inventory.
     PutCoresBack,
     Memory(i64),
-    /// `vm-autoscale rightsize` sets this memory.
-    Rightsize(i64),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Command {
     Manage,
     Release,
-    Prepare { deflate_on_oom: bool },
+    Prepare {
+        deflate_on_oom: bool,
+    },
+    /// `prepare --undo`.
     Undo,
     MakeRoom,
+    /// `rightsize` gives the guest this memory.
+    Rightsize(i64),
+    UndoRightsize,
+}
+
+impl Day {
+    /// The guests that run at midnight, or have an event that starts them.
+    pub fn guests_that_run(&self) -> impl Iterator<Item = &Guest> {
+        self.guests.iter().filter(|guest| {
+            let starts = |event: &Event| match event.what {
+                What::Start { vm } | What::Failover { vm } | What::MigrateIn { vm, .. } => {
+                    vm == guest.id
+                }
+                _ => false,
+            };
+            guest.begins == Begins::Running || self.events.iter().any(starts)
+        })
+    }
+
+    /// The largest configured size that `guest` is to get in this day.
+    pub fn largest_size(&self, guest: &Guest) -> i64 {
+        let sizes = self.events.iter().filter_map(|event| match event.what {
+            What::Command {
+                vm,
+                command: Command::Rightsize(mib),
+            } if vm == guest.id => Some(mib),
+            _ => None,
+        });
+        sizes.fold(guest.memory, i64::max)
+    }
+
+    /// The largest configured sizes of the guests that run, as a percentage of the node's memory.
+    pub fn overcommit(&self) -> i64 {
+        let sizes = self.guests_that_run().map(|guest| self.largest_size(guest));
+        sizes.sum::<i64>() * 100 / self.memory
+    }
 }
 
 impl Guest {
+    pub fn is_windows(&self) -> bool {
+        self.system == System::Windows
+    }
+
+    pub fn is_container(&self) -> bool {
+        matches!(self.system, System::Container { .. })
+    }
+
+    /// The memory that the guest needs without a rise.
+    pub fn need_at_rest(&self) -> i64 {
+        match self.is_container() {
+            true => self.base,
+            false => self.base + Self::kernel(self.memory),
+        }
+    }
+
     /// The configuration file.
     pub fn config(&self) -> String {
         let Self {
@@ -164,14 +243,21 @@ impl Guest {
         let balloon = self
             .balloon
             .map_or(String::new(), |least| format!("balloon: {least}\n"));
-        let ostype = if self.is_windows { "win11" } else { "l26" };
+        let ostype = if self.is_windows() { "win11" } else { "l26" };
         let tags = self
             .tag
             .map_or(String::new(), |tag| format!("tags: {tag}\n"));
+        if self.is_container() {
+            let limit = cores / 2;
+            return format!(
+                "cores: {cores}\ncpulimit: {limit}\nhostname: ct{id}\nmemory: {memory}\n\
+                 rootfs: local-lvm:vm-{id}-disk-0,size=8G\nswap: 0\n{tags}"
+            );
+        }
         format!("{balloon}cores: {cores}\nmemory: {memory}\nname: vm{id}\nostype: {ostype}\n{tags}")
     }
 
-    /// The memory that the kernel of a guest with `memory` uses or reserves: 160 MiB and its page structures, as recorded.
+    /// The memory that the kernel of a VM with `memory` uses or reserves: 160 MiB and its page structures, as recorded.
     pub fn kernel(memory: i64) -> i64 {
         160 + memory / 64
     }
@@ -183,20 +269,22 @@ impl Edit {
         match self {
             Self::DeleteShares => ("shares", None),
             Self::PutCoresBack => ("cores", Some(guest.cores.to_string())),
-            Self::Memory(mib) | Self::Rightsize(mib) => ("memory", Some(mib.to_string())),
+            Self::Memory(mib) => ("memory", Some(mib.to_string())),
         }
     }
 }
 
 impl Event {
-    /// The second at which a rise or a trouble has ended.
+    /// The second at which an event that lasts has ended.
     pub fn end(&self) -> u32 {
         self.at
             + match self.what {
                 What::Rise {
                     mib, speed, lasts, ..
                 } => (mib / speed) as u32 + lasts,
-                What::Busy { lasts, .. } | What::Trouble { lasts, .. } => lasts,
+                What::Busy { lasts, .. }
+                | What::Trouble { lasts, .. }
+                | What::CachesFill { lasts } => lasts,
                 _ => 0,
             }
     }
@@ -214,7 +302,7 @@ pub fn time(second: u32) -> String {
 
 impl fmt::Display for Day {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let configured: i64 = self.guests.iter().map(|guest| guest.memory).sum();
+        let configured: i64 = self.guests_that_run().map(|guest| guest.memory).sum();
         let (seed, memory, fills) = (self.seed, self.memory, time(self.caches_fill_at));
         writeln!(
             f,
@@ -231,7 +319,7 @@ impl fmt::Display for Day {
             } = guest;
             writeln!(
                 f,
-                "  VM {id}: {config}needs {base}, files {files}, {begins:?}"
+                "  guest {id}: {config}needs {base}, files {files}, {begins:?}"
             )?;
         }
         writeln!(

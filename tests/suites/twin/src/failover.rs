@@ -1,4 +1,4 @@
-//! The promise of the answer about failover: after "yes" or "with the agent", a node fails and nothing is killed.
+//! The promise of the answer about failover: after "yes" or "yes, with ballooning", a node fails and nothing is killed.
 //!
 //! All guests of the failed node come to this one, which has hardly more memory than the answer demands.
 
@@ -10,9 +10,10 @@ use vm_autoscale_model::failover::{
 use vm_autoscale_model::{GuestKind, Mib, VmSettings};
 use vm_autoscale_pve::VmConfig;
 
-use crate::agent::Agent;
-use crate::day::{Begins, Command, Day, Event, Guest, OWN_USE, What, time};
-use crate::generate::{RESERVE, STATED_SPEED};
+use crate::day::{Begins, Command, Day, Event, Guest, OWN_USE, System, What};
+use crate::generate::{RESERVE, cache_speed, rise_speed};
+use crate::judge::Findings;
+use crate::play::Play;
 use crate::world::{Vm, WATERMARK, World, node, other_node, vm_id};
 
 /// The seconds after the failure in which the caches of the new guests fill, and all rises end.
@@ -20,14 +21,14 @@ const WATCHED: u32 = 2400;
 
 /// A day on which the other node fails.
 #[derive(Debug)]
-pub struct Loss {
+pub struct Failover {
     pub day: Day,
     /// The answer before the failure.
     pub answer: FailoverAnswer,
     at: u32,
 }
 
-impl Loss {
+impl Failover {
     /// The day of `seed`.
     pub fn draw(seed: u64) -> Self {
         let mut rng = Rng::with_seed(seed);
@@ -51,11 +52,11 @@ impl Loss {
         events.sort_by_key(|event| event.at);
         let mut day = Day {
             seed,
-            is_packed: true,
+            sizes_fit: false,
             memory: 0,
             guests,
             caches_fill_at: if at < 3600 { 0 } else { 3700 },
-            cache_speed: rng.i64(20..=60),
+            cache_speed: cache_speed(&mut rng),
             events,
             last_commands: [Command::Release, Command::Undo],
         };
@@ -76,42 +77,24 @@ impl Loss {
         }
     }
 
-    /// Whether a guest of the failed node has lent memory, which only an agent gives back.
-    pub fn has_loans(&self) -> bool {
-        self.day.guests.iter().any(has_lent)
+    /// Whether a guest of the failed node is reduced. Only an agent returns its memory.
+    pub fn has_reduced_guests(&self) -> bool {
+        self.day.guests.iter().any(is_reduced)
     }
 
-    /// Runs the day with the agent or without it. Returns the first damage, with the agent's actions since the failure.
-    pub fn damage(&self, with_agent: bool) -> Option<String> {
-        let (mut world, mut agent) = (World::new(&self.day), Agent::new());
-        while world.now < self.at + WATCHED {
-            world.step();
-            let inside = world
-                .harms
-                .first()
-                .map(|(vm, harm)| format!("VM {vm}: {harm:?}"));
-            let by_host = world
-                .kill_if_overfull()
-                .map(|vm| format!("the host killed VM {vm}"));
-            if let Some(damage) = inside.or(by_host) {
-                let actions = agent.log.iter().filter(|(at, _)| at + 60 >= self.at);
-                let actions = actions.map(|(at, action)| format!("  {} {action}\n", time(*at)));
-                return Some(format!(
-                    "{} {damage}\n{}",
-                    time(world.now),
-                    String::from_iter(actions)
-                ));
-            }
-            if with_agent {
-                agent.step(&mut world);
-            }
-        }
-        assert!(world.vms.iter().all(|vm| vm.qemu.is_some()), "{}", self.day);
-        None
+    /// Runs the day with the agent or without it.
+    pub fn run(&self, with_agent: bool) -> Findings {
+        let mut play = Play::new(&self.day, with_agent);
+        play.until(self.at + WATCHED);
+        let has_started = |vm: &Vm<'_>| vm.is_here() && vm.runs();
+        let has_all = play.world.vms.iter().all(has_started);
+        let findings = play.findings();
+        assert!(has_all || findings.has_loss(), "{}", self.day);
+        findings
     }
 }
 
-fn has_lent(guest: &Guest) -> bool {
+fn is_reduced(guest: &Guest) -> bool {
     matches!(
         guest.begins,
         Begins::Elsewhere {
@@ -133,18 +116,22 @@ fn guest(rng: &mut Rng, id: u32, is_elsewhere: bool, at: u32) -> (Guest, Option<
         what: What::Rise {
             vm: id,
             mib: rng.i64(256..=memory * 2 / 5),
-            speed: rng.i64(25..=STATED_SPEED),
+            speed: rise_speed(rng),
             lasts: rng.u32(60..900),
         },
     });
-    let lends = is_managed && rng.u32(..3) == 0;
+    let is_reduced = is_managed && rng.u32(..3) == 0;
     let guest = Guest {
         id,
         memory,
         balloon: None,
         cores: 2,
         tag: is_managed.then_some("autoscale"),
-        is_windows,
+        system: if is_windows {
+            System::Windows
+        } else {
+            System::Linux
+        },
         reports_stalls: !is_windows && rng.bool(),
         onlines_modules: true,
         has_ha: true,
@@ -152,7 +139,7 @@ fn guest(rng: &mut Rng, id: u32, is_elsewhere: bool, at: u32) -> (Guest, Option<
         files: rng.choice([memory / 2, memory * 2, memory * 2]).unwrap(),
         begins: match is_elsewhere {
             true => Begins::Elsewhere {
-                reduced_to: lends.then_some(base + Guest::kernel(memory) + 1024),
+                reduced_to: is_reduced.then_some(base + Guest::kernel(memory) + 1024),
             },
             false => Begins::Running,
         },
@@ -182,7 +169,7 @@ fn answer(day: &Day, memory: i64) -> FailoverAnswer {
             _ => 0,
         });
         let peak = mib(Guest::kernel(guest.memory) + WATERMARK + guest.base + rises.sum::<i64>());
-        let (size, owner) = (
+        let (size, configured) = (
             mib(guest.memory),
             VmConfig::parse(&guest.config()).owner_settings(),
         );
@@ -196,8 +183,8 @@ fn answer(day: &Day, memory: i64) -> FailoverAnswer {
             },
             size,
             next_size: size,
-            starts_reduced: has_lent(guest),
-            boot: if guest.is_windows {
+            starts_reduced: is_reduced(guest),
+            boot: if guest.is_windows() {
                 Boot::Sudden(size)
             } else {
                 Boot::Gradual
@@ -206,7 +193,7 @@ fn answer(day: &Day, memory: i64) -> FailoverAnswer {
             scheduled: Usage::default(),
             managed: guest.tag.is_some(),
             peak: Some(peak),
-            least: least_size(&VmSettings::default(), &owner, peak),
+            least: least_size(&VmSettings::default(), &configured, peak),
             ha: Some(HaRules::default()),
         }
     };

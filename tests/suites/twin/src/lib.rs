@@ -1,8 +1,8 @@
 //! The twin test: a generated day of a node runs twice in virtual time, with the agent and without it.
 //!
 //! [`day`] describes a day and [`generate`] draws one. `world` is the node, and `agent` runs the real decision, schedule
-//! and cluster protocol on it. [`judge`] has the properties, and [`failover`] has days of its own.
-//! See docs/dev/twin.md.
+//! and cluster protocol on it. `play` joins them with the [`judge`], and [`summary`] adds the findings up. [`failover`] has
+//! days of its own. See docs/dev/twin.md.
 
 #![allow(
     missing_docs,
@@ -15,66 +15,60 @@ pub mod day;
 pub mod failover;
 pub mod generate;
 pub mod judge;
+mod play;
+pub mod summary;
 mod world;
 
-use agent::Agent;
-use day::{Command, Day, END, What};
-use judge::{Failure, Judge};
-use world::{Harm, World};
+use day::{Day, END};
+use judge::Findings;
+use play::Play;
 
-/// The seconds after the last release in which the caches of the released guests fill.
+/// The seconds after the last commands in which the caches of the released guests fill.
 const AFTERMATH: u32 = 900;
 
-/// The failures of a day, and what the agent did.
-#[derive(Debug)]
+/// The findings of both runs of a day.
+#[derive(Debug, PartialEq)]
 pub struct Run {
-    pub failures: Vec<Failure>,
-    /// The agent's changes and commands, each with its second.
-    pub log: Vec<(u32, String)>,
-    pub ticks: usize,
+    pub with_agent: Findings,
+    pub without: Findings,
 }
 
-/// Runs `day` without the agent and with it.
+/// Runs `day` with the agent and without it.
 pub fn run(day: &Day) -> Run {
     run_until(day, u32::MAX)
 }
 
-/// The same, with the failures until the second `last`.
+/// The same, with the findings until the second `last`.
 pub fn run_until(day: &Day, last: u32) -> Run {
-    let mut twin = World::new(day);
-    let mut twins_harms = Vec::new();
-    while twin.now < END + AFTERMATH {
-        twin.step();
-        twins_harms.append(&mut twin.harms);
-        twins_harms.extend(twin.kill_if_overfull().map(|vm| (vm, Harm::KilledByHost)));
+    run_both(day, last, true)
+}
+
+/// The same as [`run`], but the world simulates each second, also while it is at rest.
+pub fn run_every_second(day: &Day) -> Run {
+    run_both(day, u32::MAX, false)
+}
+
+fn run_both(day: &Day, last: u32, skips: bool) -> Run {
+    let mut play = Play::new(day, true);
+    play.skips = skips;
+    play.until(last.min(END + AFTERMATH));
+    if last > END + AFTERMATH {
+        play.check_restored();
     }
 
-    let (mut world, mut agent) = (World::new(day), Agent::new());
-    let mut judge = Judge::new(twins_harms);
-    // All that follows a kill by the host is a consequence of it.
-    while world.now < last.min(END + AFTERMATH) && !judge.host_has_killed {
-        for event in world.step() {
-            if let What::Command { vm, command } = event.what {
-                agent.order(vm, command);
-            }
-        }
-        if world.now == END {
-            for command in day.last_commands {
-                day.guests.iter().for_each(|it| agent.order(it.id, command));
-            }
-        }
-        judge.watch(&mut world);
-        for done in agent.step(&mut world) {
-            judge.record_change(&world, &done);
-        }
-    }
-    if world.now == END + AFTERMATH && !judge.host_has_killed {
-        judge.check_restored(&world, |vm| agent.waits_with(vm, Command::Release));
-    }
+    // Without the agent, the admin sets the sizes of `rightsize` with `qm`.
+    let mut same = day.clone();
+    same.events.append(&mut play.world.resized);
+    same.events.sort_by_key(|event| event.at);
+    let mut twin = Play::new(&same, false);
+    twin.skips = skips;
+    twin.until(play.world.now);
+
+    let (mut with_agent, without) = (play.findings(), twin.findings());
+    with_agent.compare(&without, day);
     Run {
-        failures: judge.failures,
-        log: agent.log,
-        ticks: agent.ticks,
+        with_agent,
+        without,
     }
 }
 

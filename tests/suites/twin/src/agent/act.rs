@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use vm_autoscale_cluster::{Occasion, Rewrite, authorize, config_digest, record_intent};
 use vm_autoscale_model::ticks::{Runner, VirtualSlots};
 use vm_autoscale_model::{
-    Amount, ByHand, Change, ChangeResult, GuestKind, Lever, Loans, Mib, Outcome, OutcomeCause,
-    Reading, Reason, Repayment, RunningChange, Source, VmId, VmName,
+    Amount, ByHand, Change, ChangeResult, Cores, Lever, Loans, Mib, Outcome, OutcomeCause, Reading,
+    Reason, Repayment, RunningChange, Source, VmId, VmName,
 };
 
 use super::span;
@@ -16,10 +16,12 @@ use crate::world::{Setting, World, moment, node, vm_id};
 /// The seconds of one `qm`, and of a slow one.
 const QM: u32 = 1;
 const SLOW_QM: u32 = 17;
-/// The seconds until a repayment is written to the file again, after that has failed.
+/// The seconds until returned memory is written to the file again, after that has failed.
 const RECORDS_AGAIN: u32 = 60;
-/// The seconds for which the executor waits until a lever has reached its target.
+/// The seconds for which the executor waits until a change has reached its target.
 const SETTLES: u32 = 10;
+/// The seconds for which a container is watched under a lower soft limit, and then under the lower hard limit.
+const WATCH: u32 = 2;
 
 /// The step of a change that ends at the second `Task::until`.
 #[derive(Debug)]
@@ -29,9 +31,12 @@ enum Stage {
     Checks,
     /// `qm set` runs for the file with this text.
     Sets(String),
-    /// The agent sets the balloon through QEMU's monitor.
-    Repays,
-    /// A repayment has killed the command.
+    /// A container has the lower soft limit, and then also the hard one.
+    TriesSoftLimit,
+    TriesHardLimit,
+    /// The agent sets the balloon through QEMU's monitor, or the limit in the control group.
+    Returns,
+    /// A return of memory has killed the command.
     Overtaken,
     Settles,
 }
@@ -39,8 +44,8 @@ enum Stage {
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Purpose {
     Change,
-    Repayment,
-    /// Writes a repayment to the file. The decision does not see this task.
+    Return,
+    /// Writes returned memory to the file. The decision does not see this task.
     Record,
 }
 
@@ -64,7 +69,7 @@ pub(super) struct Executor {
     tasks: Vec<Task>,
     /// The files that `qm` has checked or written.
     checked: BTreeMap<u32, String>,
-    /// The second of each guest's last failure to write a repayment.
+    /// The second of each guest's last failure to write returned memory.
     unrecorded: BTreeMap<VmId, u32>,
 }
 
@@ -87,7 +92,7 @@ impl Runner for Executor {
 
     fn repay(&mut self, change: &Change, repayment: Repayment) {
         self.overtake(repayment);
-        self.push(change, Purpose::Repayment, Stage::Repays);
+        self.push(change, Purpose::Return, Stage::Returns);
     }
 }
 
@@ -108,7 +113,7 @@ impl Executor {
         for task in self
             .tasks
             .iter_mut()
-            .filter(|it| it.purpose != Purpose::Repayment)
+            .filter(|it| it.purpose != Purpose::Return)
         {
             let Change { vm, lever, to, .. } = task.change;
             if (vm, lever) == (least.vm, least.lever) && to.value() < least.size.as_f64() {
@@ -117,8 +122,8 @@ impl Executor {
         }
     }
 
-    /// Stops the shrinks that are outdated, and begins to write the repayments to the files.
-    pub(super) fn follow_loans(&mut self, loans: &Loans, world: &mut World<'_>) {
+    /// Stops the shrinks that are outdated, and begins to write returned memory to the files.
+    pub(super) fn follow_reclaimed(&mut self, loans: &Loans, world: &mut World<'_>) {
         for keeps in &loans.outdated_shrinks {
             self.overtake(*keeps);
             raise(world, keeps.vm, keeps.size.0 as i64);
@@ -175,7 +180,8 @@ impl Executor {
                 self.tasks.push(task);
                 continue;
             };
-            if task.purpose != Purpose::Repayment {
+            if task.purpose != Purpose::Return {
+                restore_soft_limit(world, task.change.vm);
                 self.slots.free(task.change.vm);
             }
             if task.purpose == Purpose::Record {
@@ -201,6 +207,10 @@ impl Executor {
 
     /// A `qm set` outlives the agent that has started it.
     pub(super) fn abandon(self, world: &mut World<'_>) {
+        // The unit does this when the daemon has ended.
+        for task in &self.tasks {
+            restore_soft_limit(world, task.change.vm);
+        }
         for task in self
             .tasks
             .iter()
@@ -238,9 +248,21 @@ impl Executor {
                     (false, false) => Err(Outcome::Partial(OutcomeCause::StillMoving { reached })),
                 };
             }
+            Stage::TriesSoftLimit | Stage::TriesHardLimit
+                if is_harmed(world, change, task.begun) =>
+            {
+                if matches!(task.stage, Stage::TriesHardLimit) {
+                    let before = [("memory", Some(change.from.value().to_string()))];
+                    raise(world, change.vm, change.from.value() as i64);
+                    self.record_intent(world, id, &before).ok();
+                    self.run_qm(world, id, &before).ok();
+                }
+                return Err(Outcome::Undone(OutcomeCause::Stalled));
+            }
             _ if now < task.until => return Ok(()),
+            Stage::TriesHardLimit => (Stage::Settles, now),
             Stage::Overtaken => return Err(Outcome::Skipped(OutcomeCause::Overtaken)),
-            Stage::Repays => {
+            Stage::Returns => {
                 raise(world, change.vm, change.to.value() as i64);
                 (Stage::Settles, now + SETTLES)
             }
@@ -250,12 +272,23 @@ impl Executor {
             Stage::Checks | Stage::Sets(_) if world.has(Trouble::FailingQm) => {
                 return Err(refused("qm failed"));
             }
-            Stage::Begun | Stage::Checks => {
-                if world.has(Trouble::Pause) || world.vm(id).qemu.is_none() {
+            Stage::Begun | Stage::Checks | Stage::TriesSoftLimit => {
+                if world.has(Trouble::Pause) || !world.vm(id).runs() {
                     return Err(skipped("paused, or the guest does not run".to_owned()));
                 }
                 authorize(&world.files, &node(), change.vm, moment(now))
                     .map_err(|why| skipped(why.to_string()))?;
+                let container = world.vm_mut(id).container.as_mut();
+                if let Some(container) = container.filter(|_| change.lever == Lever::Limit) {
+                    let to = change.to.value() as i64;
+                    if change.grows() {
+                        container.set_limits(to.max(container.limit));
+                    } else if !matches!(task.stage, Stage::TriesSoftLimit) {
+                        container.soft_limit = to;
+                        (task.stage, task.until) = (Stage::TriesSoftLimit, now + WATCH);
+                        return Ok(());
+                    }
+                }
                 self.record_intent(world, id, &settings(world, change))
                     .map_err(skipped)?;
                 (Stage::Sets(world.vm(id).text.clone()), now + qm)
@@ -267,13 +300,19 @@ impl Executor {
                 self.run_qm(world, id, &settings(world, change))
                     .map_err(|why| refused(&why))?;
                 self.slots.free(change.vm);
-                (Stage::Settles, now + SETTLES)
+                match world.vm_mut(id).container.as_mut() {
+                    Some(container) if change.lever == Lever::Limit && !change.grows() => {
+                        container.set_limits(change.to.value() as i64);
+                        (Stage::TriesHardLimit, now + WATCH)
+                    }
+                    _ => (Stage::Settles, now + SETTLES),
+                }
             }
         };
         Ok(())
     }
 
-    /// Stores the intent in the shared data, and the owner's sizes in the notes.
+    /// Stores the intent in the shared data, and the configured sizes in the notes.
     pub(super) fn record_intent(
         &mut self,
         world: &mut World<'_>,
@@ -315,9 +354,25 @@ impl Executor {
     }
 }
 
-/// Raises the target of a balloon through QEMU's monitor, at least to the size in the file.
+/// Whether a process of the container of `change` has waited for memory or was killed after the second `since`.
+fn is_harmed(world: &World<'_>, change: &Change, since: u32) -> bool {
+    let container = world.vm(change.vm.get()).container.as_ref();
+    container.is_some_and(|container| container.pressed_at > Some(since))
+}
+
+fn restore_soft_limit(world: &mut World<'_>, vm: VmId) {
+    if let Some(container) = &mut world.vm_mut(vm.get()).container {
+        container.soft_limit = container.limit;
+    }
+}
+
+/// Raises the target of a balloon through QEMU's monitor, or the limits of a container in its control group, at least to the
+/// size in the file.
 fn raise(world: &mut World<'_>, vm: VmId, size: i64) {
     let vm = world.vm_mut(vm.get());
+    if let Some(container) = &mut vm.container {
+        container.set_limits(size.max(vm.config.memory.0 as i64).max(container.limit));
+    }
     if let Some(qemu) = &mut vm.qemu {
         let in_file = vm.config.balloon.unwrap_or(vm.config.memory).0 as i64;
         qemu.set_balloon(size.max(in_file).max(qemu.actual));
@@ -326,7 +381,7 @@ fn raise(world: &mut World<'_>, vm: VmId, size: i64) {
 
 /// Writes the agent's line in the notes of a VM.
 pub(super) fn update_notes(world: &mut World<'_>, id: u32, occasion: &Occasion) {
-    let guest = (&node(), GuestKind::Qemu, vm_id(id));
+    let guest = (&node(), world.vm(id).config.kind(), vm_id(id));
     if let Ok(Some(rewrite)) = Rewrite::plan(&world.files, guest, occasion, true, moment(world.now))
     {
         rewrite.write(&world.files).ok();
@@ -339,7 +394,14 @@ fn settings(world: &World<'_>, change: &Change) -> Vec<Setting<'static>> {
     let (config, to) = (&world.vm(change.vm.get()).config, change.to.value() as u64);
     match change.lever {
         Lever::Vcpus => vec![("vcpus", Some(to.to_string()))],
-        Lever::Dimm => vec![("memory", Some(to.to_string()))],
+        Lever::Dimm | Lever::Limit => vec![("memory", Some(to.to_string()))],
+        Lever::Quota => {
+            let limit = change.to.value();
+            vec![(
+                "cpulimit",
+                (limit < f64::from(config.cores)).then(|| limit.to_string()),
+            )]
+        }
         Lever::Balloon => {
             // Proxmox VE ignores a value that the file already has.
             let to = match config.balloon.is_some_and(|it| it.0 == to) {
@@ -353,17 +415,23 @@ fn settings(world: &World<'_>, change: &Change) -> Vec<Setting<'static>> {
                 .chain([("balloon", Some(to.to_string()))])
                 .collect()
         }
-        lever => unreachable!("no guest of the twin has the lever {lever}"),
+        lever => unreachable!("no guest of the twin has the method {lever}"),
     }
 }
 
-/// The position of the lever of `change`, if the VM runs.
+/// The size that `change` moves, if the guest runs.
 fn position(world: &World<'_>, change: &Change) -> Option<Amount> {
-    let qemu = world.vm(change.vm.get()).qemu.as_ref()?;
+    let vm = world.vm(change.vm.get());
+    let qemu = vm.qemu.as_ref();
     let value = match change.lever {
-        Lever::Balloon => qemu.actual,
-        Lever::Dimm => qemu.memory,
-        _ => qemu.vcpus.into(),
+        Lever::Balloon => qemu?.actual,
+        Lever::Dimm => qemu?.memory,
+        Lever::Limit => vm.container.as_ref()?.limit,
+        Lever::Quota => {
+            let limit = vm.config.cpulimit.unwrap_or(Cores::whole(vm.config.cores));
+            return vm.runs().then_some(Amount::Cpu(limit));
+        }
+        _ => qemu?.vcpus.into(),
     };
     Some(change.lever.resource().amount(value as f64))
 }

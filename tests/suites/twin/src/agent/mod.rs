@@ -14,12 +14,13 @@ use vm_autoscale_cluster::{AgentReport, AppliedChange, Member, Round};
 use vm_autoscale_decide::{Learned, plan};
 use vm_autoscale_model::ticks::{Runner, Schedule};
 use vm_autoscale_model::{
-    Candidate, ChangeResult, ClusterFindings, Hold, Pause, RoomRequest, Settings, Share,
+    Candidate, ChangeResult, ClusterFindings, Hold, Pause, RoomRequest, Settings, Share, Shrink,
 };
 use vm_autoscale_observe::Readings;
 use vm_autoscale_pve::ladder::ModuleLimits;
 
 use crate::day::{Command, Trouble};
+use crate::judge::Judge;
 use crate::world::{Vm, World, moment, node, vm_id};
 use act::Executor;
 use observe::Observer;
@@ -39,9 +40,8 @@ const NOTABLE: i64 = 192;
 /// The seconds after a write to /etc/pve in which each tick has a round of the cluster. An edit settles within them.
 const ROUNDS_FOR: u32 = 40;
 
-/// The seconds for which `make-room` holds the memory, and between two attempts of a release.
+/// The seconds for which `make-room` holds the memory.
 const HOLDS_ROOM: u32 = 300;
-const RELEASES_AGAIN: u32 = 20;
 
 fn span(seconds: u32) -> Duration {
     Duration::from_secs(seconds.into())
@@ -124,6 +124,11 @@ impl Agent {
             large.relative.memory_max,
         ) = ("large".to_owned(), twice, twice);
         settings.profiles.insert(large.profile.clone(), large);
+        let mut shrinking = settings.profiles["default"].clone();
+        (shrinking.profile, shrinking.shrink) = ("shrinking".to_owned(), Shrink::Always);
+        settings
+            .profiles
+            .insert(shrinking.profile.clone(), shrinking);
         Self {
             settings,
             learned: Learned::default(),
@@ -145,18 +150,17 @@ impl Agent {
         self.orders.contains(&(vm, command))
     }
 
-    /// Runs the second of `world`. Returns the changes that have ended.
-    pub(crate) fn step(&mut self, world: &mut World<'_>) -> Vec<ChangeResult> {
+    /// Runs the second of `world`, and shows `judge` what the changes and the commands have done.
+    pub(crate) fn step(&mut self, world: &mut World<'_>, judge: &mut Judge) {
         if world.has(Trouble::AgentDown) {
             if let Some(process) = self.process.take() {
                 process.executor.abandon(world);
             }
-            return Vec::new();
+            return;
         }
         let now = world.now;
-        let is_due = self.process.is_none() || self.is_awake(world);
-        if !is_due && (self.orders.is_empty() || !now.is_multiple_of(RELEASES_AGAIN)) {
-            return Vec::new();
+        if now < self.wakes_at(world) {
+            return;
         }
         let mut process = self.process.take().unwrap_or_else(|| Process {
             // The first decision needs two samples.
@@ -173,9 +177,11 @@ impl Agent {
         ended
             .iter()
             .for_each(|done| self.finish(&mut process, done, now));
-        self.run_commands(&mut process, world);
+        if !self.orders.is_empty() || !process.executor.reserved.is_empty() {
+            judge.watch_commands(world, |world| self.run_commands(&mut process, world));
+        }
         let has_slot = |is_urgent| process.executor.slots.has_slot(is_urgent);
-        if is_due && process.schedule.is_due(span(now), has_slot) {
+        if process.schedule.is_due(span(now), has_slot) {
             self.tick(&mut process, world);
             let at_once = process.executor.advance(world);
             at_once
@@ -187,20 +193,27 @@ impl Agent {
             self.last_change = now;
         }
         self.process = Some(process);
-        ended
+        for done in &ended {
+            judge.record_change(world, done);
+        }
     }
 
-    fn is_awake(&self, world: &World<'_>) -> bool {
+    /// The first second in which the agent does anything, if the world stays as it is.
+    pub(crate) fn wakes_at(&self, world: &World<'_>) -> u32 {
         let (last, available) = self.last_tick;
         let calm = world.now - world.stirred.max(world.pressed).max(self.last_change);
-        calm <= LIVELY
-            || world.now - last
-                >= if calm <= SETTLING.0 {
-                    SETTLING.1
-                } else {
-                    AT_REST
-                }
+        if world.has(Trouble::AgentDown) {
+            u32::MAX
+        } else if self.process.is_none()
+            || calm <= LIVELY
             || (world.available() - available).abs() >= NOTABLE
+        {
+            world.now
+        } else if calm <= SETTLING.0 {
+            last + SETTLING.1
+        } else {
+            last + AT_REST
+        }
     }
 
     fn tick(&mut self, process: &mut Process, world: &mut World<'_>) {
@@ -237,8 +250,8 @@ impl Agent {
         process
             .schedule
             .record_tick(span(now), self.settings.check_interval);
-        process.executor.follow_loans(&plan.loans, world);
-        process.observer.watch_loans(&plan.loans, world);
+        process.executor.follow_reclaimed(&plan.loans, world);
+        process.observer.watch_reduced(&plan.loans, world);
         process.check_next_starts(world);
         self.last_tick = (now, world.available());
         self.ticks += 1;
@@ -353,6 +366,12 @@ impl Agent {
                     commands::prepare(executor, world, &self.settings, id, deflate_on_oom)
                 }
                 (Command::Undo, _) => commands::undo(world, id),
+                (Command::Rightsize(mib), _) => {
+                    world.rightsize(id, Some(mib)).ok_or("left out".to_owned())
+                }
+                (Command::UndoRightsize, _) => {
+                    world.rightsize(id, None).ok_or("left out".to_owned())
+                }
             };
             if command == Command::Release {
                 if done.is_err() {

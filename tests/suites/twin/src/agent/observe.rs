@@ -1,5 +1,7 @@
 //! Turns the world into readings, with the delays of the real observer.
 
+mod container;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -9,8 +11,8 @@ use vm_autoscale_model::ticks::{
     LOW_MEMORY_INTERVAL, NORMAL_INTERVAL, SHORT_INTERVAL, has_little_memory,
 };
 use vm_autoscale_model::{
-    Capabilities, Cores, CpuSample, HostView, Limits, Loans, MemoryDemand, MemoryNeed, Mib, Power,
-    Reading, RunningChange, Selection, Settings, Source, Unselected, VmId, VmView,
+    Capabilities, Cores, CpuSample, CpuUsage, HostView, Limits, Loans, MemoryDemand, MemoryNeed,
+    Mib, Power, Reading, RunningChange, Selection, Settings, Source, Unselected, VmId, VmView,
 };
 use vm_autoscale_observe::{DaemonInputs, Readings};
 use vm_autoscale_pve::qmp::{Answers, Balloon, GuestStats, MemorySize};
@@ -36,7 +38,7 @@ struct Watch {
     /// The last answers of the monitor: the size of the balloon, and the statistics.
     answers: Option<(u32, i64, Option<Statistics>)>,
     has_new_statistics: bool,
-    has_lent: bool,
+    is_reduced: bool,
     /// The last statistics that the observer has seen, and the need from them.
     need: Option<(Statistics, MemoryNeed)>,
     resident: Option<(u32, i64)>,
@@ -48,6 +50,7 @@ struct Watch {
 #[derive(Debug, Default)]
 pub(super) struct Observer {
     watches: BTreeMap<u32, Watch>,
+    containers: BTreeMap<u32, container::Watch>,
     last_tick: u32,
     /// The least available memory of the node since it last rose by [`FREED`].
     least_available: i64,
@@ -65,12 +68,12 @@ impl Observer {
         }
     }
 
-    /// Reads the guests that have lent memory every second from now on.
-    pub(super) fn watch_loans(&mut self, loans: &Loans, world: &mut World<'_>) {
+    /// Reads the reduced VMs every second from now on.
+    pub(super) fn watch_reduced(&mut self, loans: &Loans, world: &mut World<'_>) {
         for (id, watch) in &mut self.watches {
-            watch.has_lent = loans.lent.contains_key(&vm_id(*id));
+            watch.is_reduced = loans.lent.contains_key(&vm_id(*id));
             if let Some(qemu) = &mut world.vm_mut(*id).qemu {
-                qemu.polls_every = if watch.has_lent { 1 } else { 2 };
+                qemu.polls_every = if watch.is_reduced { 1 } else { 2 };
             }
         }
     }
@@ -94,8 +97,19 @@ impl Observer {
         }
         for vm in &world.vms {
             if vm.is_here() && settings.selection(&candidate(vm)) != Selection::No {
-                let watch = self.watches.entry(vm.guest.id).or_default();
-                let mut view = watch.view(vm, settings, world.now, since);
+                let id = vm.guest.id;
+                let mut view = match vm.guest.is_container() {
+                    true => self
+                        .containers
+                        .entry(id)
+                        .or_default()
+                        .view(world, vm, since),
+                    false => self
+                        .watches
+                        .entry(id)
+                        .or_default()
+                        .view(vm, settings, world.now, since),
+                };
                 view.running_changes = changes(view.id);
                 if vm.config.is_windows() {
                     host.demand.starting = host.demand.starting + touched_during_boot(&view);
@@ -103,6 +117,9 @@ impl Observer {
                 vms.insert(view.id, view);
             } else if let Some(qemu) = &vm.qemu {
                 add_other(&mut host, &mut unselected, vm, qemu, world.now);
+            } else if let Some(running) = &vm.container {
+                unselected.untouched = unselected.untouched + container::sudden_growth(running);
+                host.demand.running.insert(vm_id(vm.guest.id));
             }
         }
         (host.cpus, host.memory_total) = (Cores::whole(CPUS), mib(world.day.memory));
@@ -126,6 +143,28 @@ fn uptime(qemu: &Qemu, now: u32) -> u32 {
     now - qemu.started + if qemu.started == 0 { 3600 } else { 0 }
 }
 
+/// The CPU usage of a guest that has `cores`, in the time `since` the last tick.
+fn cpu_usage(vm: &Vm<'_>, cores: f64, now: u32, since: Duration) -> Reading<CpuUsage> {
+    let wanted = match vm
+        .programs()
+        .is_some_and(|programs| now < programs.busy_until)
+    {
+        true => f64::from(vm.guest.cores * 2),
+        false => 0.3,
+    };
+    let mean = Cores::from_f64(wanted.min(cores));
+    let usage = CpuUsage {
+        mean,
+        samples: vec![CpuSample { span: since, mean }],
+        throttled: None,
+        waiting: None,
+        more_can_wait: false,
+        busiest_vcpu: None,
+        qemu_threads: None,
+    };
+    Reading::known(usage, moment(now), Source::Cgroup)
+}
+
 /// The memory above its `balloon` that a managed Windows VM is still going to touch in its boot.
 fn touched_during_boot(vm: &VmView) -> Mib {
     let boots = !vm.resumed && vm.uptime.get().is_some_and(|it| it < MemoryDemand::BOOT);
@@ -142,7 +181,8 @@ fn touched_during_boot(vm: &VmView) -> Mib {
     }
 }
 
-/// Adds a running VM that the decision does not see, because it has not opted in or is migrating in.
+/// Adds a QEMU that the decision does not see, because its VM has not opted in or is migrating in. The real observer
+/// does not ask such a process whether its guest executes.
 fn add_other(host: &mut HostView, unselected: &mut Unselected, vm: &Vm<'_>, qemu: &Qemu, now: u32) {
     let (config, resident, uptime) = (&vm.config, mib(vm.resident()), uptime(qemu, now));
     let arrives = matches!(vm.place, Place::Arriving { .. });
@@ -182,7 +222,7 @@ impl Watch {
             let is_tight = statistics.is_some_and(|it| has_little_memory(mib(it.available)));
             span(now - at)
                 >= match (is_tight, self.has_new_statistics) {
-                    _ if self.has_lent => SHORT_INTERVAL,
+                    _ if self.is_reduced => SHORT_INTERVAL,
                     (false, _) => NORMAL_INTERVAL,
                     (true, true) => LOW_MEMORY_INTERVAL,
                     (true, false) => SHORT_INTERVAL,
@@ -218,7 +258,7 @@ impl Watch {
 
     fn view(&mut self, vm: &Vm<'_>, settings: &Settings, now: u32, since: Duration) -> VmView {
         let Some(qemu) = &vm.qemu else {
-            return outline(vm, None, settings);
+            return stopped(vm);
         };
         self.update(vm, qemu, now);
         let ((asked, actual, statistics), (read, resident)) =
@@ -230,7 +270,7 @@ impl Watch {
             (
                 vm.text.clone(),
                 reports,
-                outline(vm, Some((qemu, reports)), settings),
+                outline(vm, qemu, reports, settings),
             )
         };
         let mut view = self.outline.get_or_insert_with(make).2.clone();
@@ -241,20 +281,10 @@ impl Watch {
             qemu.is_resumed,
         );
 
-        let wanted = if now < qemu.busy_until {
-            f64::from(guest.cores * 2)
-        } else {
-            0.3
-        };
-        let mut usage = fixture::cpu_usage(wanted.min(qemu.vcpus.into()))
-            .value()
-            .cloned()
-            .unwrap();
-        usage.samples = vec![CpuSample {
-            span: since,
-            mean: usage.mean,
-        }];
-        view.cpu.usage = Reading::known(usage, at, Source::Cgroup);
+        if qemu.is_prelaunch {
+            view.power = Power::Suspended("prelaunch".to_owned());
+        }
+        view.cpu.usage = cpu_usage(vm, qemu.vcpus.into(), now, since);
         view.cpu.vcpus = Reading::known(qemu.vcpus, at, Source::Proc);
         view.cpu.limit = Reading::known(None, at, Source::Cgroup);
 
@@ -285,8 +315,8 @@ impl Watch {
     }
 }
 
-/// The part of a VM's view that follows from its file. `running` is its QEMU, and whether the guest reports statistics.
-fn outline(vm: &Vm<'_>, running: Option<(&Qemu, bool)>, settings: &Settings) -> VmView {
+/// The view of a guest that does not run. It has all that follows from the file.
+fn stopped(vm: &Vm<'_>) -> VmView {
     let (config, mut view) = (&vm.config, fixture::vm(vm.guest.id));
     (view.id, view.name) = (vm_id(vm.guest.id), config.name.clone());
     (view.tags, view.lock, view.pending) = (
@@ -298,24 +328,28 @@ fn outline(vm: &Vm<'_>, running: Option<(&Qemu, bool)>, settings: &Settings) -> 
     view.cpu.ceiling = config.useful_vcpus().min(config.next().max_vcpus());
     view.cpu.configured = config.plugged_vcpus();
     view.memory.configured = config.memory;
+    view.container = config.container.as_ref().map(|_| Default::default());
+    view.memory.balloon.device = config.has_balloon();
     let balloon = &mut view.memory.balloon;
     (balloon.configured, balloon.shares, balloon.most) =
         (config.balloon, config.shares, config.pending_memory);
-    let Some((qemu, reports)) = running else {
-        let why = "the guest does not run";
-        (view.power, view.can, view.uptime) = (
-            Power::Stopped,
-            Capabilities::none(why),
-            Reading::unknown(why),
-        );
-        (view.memory.resident, view.memory.touched) =
-            (Reading::unknown(why), Reading::unknown(why));
-        (view.memory.ceiling, view.memory.balloon.actual) =
-            (Reading::unknown(why), Reading::unknown(why));
-        view.memory.need = Reading::unknown(why);
-        return view;
-    };
+    let why = "the guest does not run";
+    (view.power, view.can, view.uptime) = (
+        Power::Stopped,
+        Capabilities::none(why),
+        Reading::unknown(why),
+    );
+    (view.memory.resident, view.memory.touched) = (Reading::unknown(why), Reading::unknown(why));
+    (view.memory.ceiling, view.memory.balloon.actual) =
+        (Reading::unknown(why), Reading::unknown(why));
+    view.memory.need = Reading::unknown(why);
+    view
+}
 
+/// The view of a running VM without its readings. `reports` says whether the guest sends statistics.
+fn outline(vm: &Vm<'_>, qemu: &Qemu, reports: bool, settings: &Settings) -> VmView {
+    let (config, mut view) = (&vm.config, stopped(vm));
+    view.power = Power::Running;
     let now = moment(0);
     let base = if qemu.has_modules { 1024 } else { qemu.memory };
     let answers = Answers {

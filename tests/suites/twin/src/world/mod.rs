@@ -1,32 +1,59 @@
-//! The node in virtual time: its guests, its OOM killer and the events of the day. It has no swap.
+//! The node in virtual time: its guests and its OOM killer, in steps of a second. It has no swap.
 
+mod cluster;
+mod container;
+mod events;
 mod files;
+mod programs;
 mod qemu;
 mod qm;
+mod rest;
 mod rightsize;
 
-use vm_autoscale_cluster::{authorize, config_path, record_intent};
 use vm_autoscale_model::{Moment, NodeName, VmId};
 use vm_autoscale_pve::VmConfig;
 use vm_autoscale_pve::config_file::ConfigLines;
 
-use crate::day::{Begins, Day, Edit, Event, Guest, OWN_USE, Trouble, What};
+use crate::day::{Begins, CACHES_FILL, Day, END, Edit, Event, Guest, OWN_USE, QEMU, Trouble, What};
+pub(crate) use container::Container;
 pub(crate) use files::Files;
-pub(crate) use qemu::{Qemu, Statistics, Victim, WATERMARK};
+pub(crate) use programs::{Programs, Victim};
+pub(crate) use qemu::{Qemu, Statistics, WATERMARK};
 pub(crate) use qm::{Setting, with_pending_applied};
 
-/// The seconds of a reboot of the node, and between the starts of two guests after it (Nodes.pm: startall).
-const REBOOT: u32 = 90;
-const BETWEEN_STARTS: u32 = 3;
-/// The seconds of a migration to another node.
-const LEAVES: u32 = 30;
+/// The seconds until the admin starts a killed guest again. The time doubles with each kill of the guest.
+const RESTARTS_AFTER: u32 = 1800;
 
-/// Damage to a guest.
+/// Damage to a guest, apart from a kill by the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Harm {
-    KilledByHost,
-    KilledInside(Victim),
+    KilledInside {
+        victim: Victim,
+        /// The memory that the guest needed, and the memory that it could use.
+        need: i64,
+        has: i64,
+    },
     StartRefused,
+}
+
+/// The conditions that all guests share in one second.
+#[derive(Debug, Clone, Copy)]
+struct Load {
+    /// The speed at which the guests read their usual files.
+    reads: i64,
+    /// Whether [`What::CachesFill`] lasts.
+    has_jobs: bool,
+    is_overloaded: bool,
+}
+
+impl Load {
+    /// The page cache of `guest` after this second, if it has `cache` and no limit.
+    fn fill(self, guest: &Guest, cache: i64) -> i64 {
+        match self.has_jobs {
+            true => cache + CACHES_FILL,
+            false => (cache + self.reads).min(guest.files).max(cache),
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,6 +72,7 @@ pub(crate) enum Place {
     Gone,
 }
 
+/// A VM or a container.
 #[derive(Debug)]
 pub(crate) struct Vm<'a> {
     pub(crate) guest: &'a Guest,
@@ -52,15 +80,23 @@ pub(crate) struct Vm<'a> {
     /// The configuration file, and its content.
     pub(crate) text: String,
     pub(crate) config: VmConfig,
-    /// The file as it would be without the agent.
-    pub(crate) owners: ConfigLines,
-    /// The `memory` in that file at the last start.
-    pub(crate) owners_size: i64,
+    /// The file as the admin configured it.
+    pub(crate) configured: ConfigLines,
+    /// The configured size that applies to the running guest. A later one can wait for a power cycle.
+    pub(crate) configured_size: i64,
+    /// The configured size to which the undo of `rightsize` must lead.
+    before_rightsize: Option<i64>,
     /// Whether a tool has deleted `shares` while the VM had not opted in.
     pub(crate) lost_shares_unmanaged: bool,
     pub(crate) qemu: Option<Qemu>,
-    /// The second from which the VM starts, as soon as it can.
+    pub(crate) container: Option<Container>,
+    /// The second from which the guest starts, as soon as it can.
     starts_at: Option<u32>,
+    /// The second at which the shutdown of the node has stopped the guest.
+    stops_at: Option<u32>,
+    /// The number of times that a kill has stopped the guest.
+    deaths: u32,
+    shape: rest::Shape,
 }
 
 #[derive(Debug)]
@@ -75,6 +111,16 @@ pub(crate) struct World<'a> {
     pub(crate) stirred: u32,
     /// The last second in which pvestatd took memory from a guest that has little available.
     pub(crate) pressed: u32,
+    /// The last second in which anything changed in a guest or in its file.
+    moved: u32,
+    /// The second at which the node is up again after a shutdown or a reset.
+    pub(crate) up_at: u32,
+    /// The second at which the last shutdown has stopped all guests.
+    pub(crate) shuts_down_until: u32,
+    /// The second at which the last [`What::CachesFill`] ends.
+    jobs_until: u32,
+    /// The sizes that `rightsize` and its undo have set, as edits for the day without the agent.
+    pub(crate) resized: Vec<Event>,
     /// The number of events that have happened.
     happened: usize,
     /// The troubles with their ends.
@@ -105,16 +151,64 @@ impl Vm<'_> {
         matches!(self.place, Place::Here | Place::Leaving { .. })
     }
 
-    pub(crate) fn resident(&self) -> i64 {
-        match self.place {
-            Place::Arriving { resident, .. } => resident,
-            _ => self.qemu.as_ref().map_or(0, |qemu| qemu.resident),
+    /// Whether the guest executes, here or in a migration.
+    pub(crate) fn runs(&self) -> bool {
+        self.programs().is_some()
+    }
+
+    /// Whether the guest has opted in.
+    pub(crate) fn is_managed(&self) -> bool {
+        !self.config.tags.is_empty()
+    }
+
+    pub(crate) fn programs(&self) -> Option<&Programs> {
+        match (&self.qemu, &self.container) {
+            (Some(qemu), _) => (!qemu.is_prelaunch).then_some(&qemu.programs),
+            (_, container) => container.as_ref().map(|container| &container.programs),
         }
     }
 
-    fn path(&self) -> String {
-        let node = if self.is_here() { node() } else { other_node() };
-        config_path(&node, vm_id(self.guest.id))
+    /// The memory that the guest takes from MemAvailable of the node. The page cache of a container is no part of it.
+    pub(crate) fn resident(&self) -> i64 {
+        match (self.place, &self.qemu) {
+            (Place::Arriving { resident, .. }, _) => resident,
+            (_, Some(qemu)) => qemu.resident,
+            _ => self.need(),
+        }
+    }
+
+    /// The memory that the guest cannot do without.
+    pub(crate) fn need(&self) -> i64 {
+        match &self.qemu {
+            Some(qemu) => qemu.used,
+            None => self.programs().map_or(0, Programs::size),
+        }
+    }
+
+    /// The memory that the running guest can use.
+    pub(crate) fn usable(&self) -> Option<i64> {
+        let of_vm = self.qemu.as_ref().filter(|qemu| !qemu.is_prelaunch);
+        let of_container = self.container.as_ref().map(|container| container.limit);
+        of_vm.map(|qemu| qemu.usable(self.guest)).or(of_container)
+    }
+
+    /// The memory that the guest occupies, or can touch without anybody's consent. pvestatd takes back what it has given
+    /// above the minimum of a VM, and nodes usually have less memory than the limits of their containers.
+    pub(crate) fn committed(&self) -> i64 {
+        let Some(qemu) = self.qemu.as_ref().filter(|qemu| !qemu.is_prelaunch) else {
+            return self.resident();
+        };
+        let size = match self.config.is_auto_ballooned() {
+            true => qemu.target.min(self.config.memory_given().0 as i64),
+            false => qemu.target,
+        };
+        self.resident().max(QEMU + size - qemu.offline(self.guest))
+    }
+
+    /// The configured size at the next start.
+    pub(crate) fn next_size(&self) -> i64 {
+        let memory = self.configured.at_next_start("memory");
+        memory.unwrap().parse().unwrap()
     }
 }
 
@@ -128,11 +222,16 @@ impl<'a> World<'a> {
             },
             text: String::new(),
             config: VmConfig::default(),
-            owners: ConfigLines::new(&guest.config()),
-            owners_size: guest.memory,
+            configured: ConfigLines::new(&guest.config()),
+            configured_size: guest.memory,
+            before_rightsize: None,
             lost_shares_unmanaged: false,
             qemu: None,
+            container: None,
             starts_at: None,
+            stops_at: None,
+            deaths: 0,
+            shape: rest::Shape::default(),
         };
         let mut world = Self {
             day,
@@ -142,6 +241,11 @@ impl<'a> World<'a> {
             harms: Vec::new(),
             stirred: 0,
             pressed: 0,
+            moved: 0,
+            up_at: 0,
+            shuts_down_until: 0,
+            jobs_until: 0,
+            resized: Vec::new(),
             happened: 0,
             troubles: Vec::new(),
         };
@@ -154,7 +258,10 @@ impl<'a> World<'a> {
                 world.reduce_elsewhere(guest.id, size);
             }
             let vm = world.vm_mut(guest.id);
-            if guest.begins == Begins::Running {
+            if guest.begins == Begins::Running && guest.is_container() {
+                let container = vm.container.insert(Container::start(&vm.config, 0));
+                container.programs = Programs::up(guest);
+            } else if guest.begins == Begins::Running {
                 let qemu = vm.qemu.insert(Qemu::start(guest, &vm.config, 0));
                 qemu.settle(guest, 0);
             }
@@ -196,268 +303,158 @@ impl<'a> World<'a> {
         self.troubles.retain(|(_, until)| *until > now);
         if !events.is_empty() || self.troubles.len() < troubles {
             events.iter().for_each(|event| self.apply(*event));
+            self.follow_backups();
             self.write_cluster_state();
-            self.stirred = now;
+            (self.stirred, self.moved) = (now, now);
+        }
+        if now == self.shuts_down_until {
+            self.power_off();
         }
 
-        let reads = if now >= day.caches_fill_at {
-            day.cache_speed
-        } else {
-            0
+        let load = Load {
+            reads: if now >= day.caches_fill_at {
+                day.cache_speed
+            } else {
+                0
+            },
+            has_jobs: now < self.jobs_until,
+            is_overloaded: self.has(Trouble::Overload),
         };
         for index in 0..self.vms.len() {
-            self.step_vm(index, reads);
+            self.step_vm(index, load);
         }
         if now.is_multiple_of(10) {
             self.auto_balloon();
         }
+        self.note_movement();
         events
     }
 
-    /// Runs the OOM killer of the host, which ends the largest QEMU. Returns its VM.
-    pub(crate) fn kill_if_overfull(&mut self) -> Option<u32> {
-        (self.available() < 0).then(|| {
-            let id = self
-                .vms
-                .iter()
-                .max_by_key(|vm| vm.resident())
-                .unwrap()
-                .guest
-                .id;
-            self.stop(id);
-            id
-        })
-    }
-
-    /// Carries an event out. An event that does not fit the state of its guest has no effect.
-    fn apply(&mut self, event: Event) {
-        let now = self.now;
-        match event.what {
-            What::Rise { vm, .. } => {
-                if let Some(qemu) = self.guest_that_is_up(vm) {
-                    qemu.rise = Some(event);
-                }
-            }
-            What::Busy { vm, .. } => {
-                if let Some(qemu) = self.guest_that_is_up(vm) {
-                    qemu.busy_until = event.end();
-                }
-            }
-            What::Start { vm } if self.vm(vm).qemu.is_none() => {
-                self.vm_mut(vm).starts_at = Some(now)
-            }
-            What::PowerCycle { vm }
-                if self.obstacle(vm).is_none() && self.vm(vm).qemu.is_some() =>
-            {
-                self.stop(vm);
-                self.vm_mut(vm).starts_at = Some(now + 5);
-            }
-            What::RebootInside { vm } => {
-                let guest = self.vm(vm).guest;
-                if let Some(qemu) = self.guest_that_is_up(vm) {
-                    qemu.reset(guest, now);
-                }
-            }
-            What::NodeReboot => {
-                self.troubles
-                    .retain(|(it, _)| !matches!(it, Trouble::Backup { .. }));
-                self.troubles.push((Trouble::AgentDown, now + REBOOT));
-                let running = self.vms.iter().filter(|vm| vm.qemu.is_some());
-                let running = Vec::from_iter(running.map(|vm| vm.guest.id));
-                for (id, place) in running.into_iter().zip(1..) {
-                    self.stop(id);
-                    self.vm_mut(id).starts_at = Some(now + REBOOT + place * BETWEEN_STARTS);
-                }
-            }
-            What::Failover { vm }
-                if self.vm(vm).place == Place::Elsewhere && !self.files.lacks_quorum =>
-            {
-                self.move_file(vm, Place::Here);
-                self.vm_mut(vm).starts_at = Some(now + 2);
-            }
-            What::MigrateIn { vm, speed }
-                if self.vm(vm).place == Place::Elsewhere && !self.files.lacks_quorum =>
-            {
-                let vm = self.vm_mut(vm);
-                let qemu = vm.qemu.insert(Qemu::start(vm.guest, &vm.config, now));
-                qemu.settle(vm.guest, vm.guest.files);
-                qemu.is_resumed = true;
-                vm.place = Place::Arriving { speed, resident: 0 };
-            }
-            What::MigrateOut { vm } if self.obstacle(vm).is_none() => {
-                self.vm_mut(vm).place = Place::Leaving {
-                    until: now + LEAVES,
-                };
-            }
-            What::Trouble { trouble, .. } => self.troubles.push((trouble, event.end())),
-            What::Edit {
-                vm,
-                edit: Edit::Rightsize(mib),
-            } => {
-                self.rightsize(vm, mib);
-            }
-            What::Edit { vm, edit } => {
-                let (option, value) = edit.option(self.vm(vm).guest);
-                if self.qm_set(vm, &[(option, value.clone())]).is_ok() {
-                    let vm = self.vm_mut(vm);
-                    vm.owners.set_now(option, value.as_deref());
-                    vm.lost_shares_unmanaged |=
-                        edit == Edit::DeleteShares && vm.config.tags.is_empty();
-                }
-            }
-            What::Start { .. }
-            | What::PowerCycle { .. }
-            | What::Failover { .. }
-            | What::MigrateIn { .. }
-            | What::MigrateOut { .. }
-            | What::Command { .. } => {}
+    /// Runs the OOM killer of the host, which ends the largest process: a QEMU, or a program in a container. Returns its guest.
+    pub(crate) fn kill_largest(&mut self) -> u32 {
+        let size = |vm: &&mut Vm<'_>| match &vm.container {
+            Some(container) => container.programs.largest(),
+            None => vm.resident(),
+        };
+        let vm = self.vms.iter_mut().max_by_key(size).unwrap();
+        let (id, container) = (vm.guest.id, vm.container.as_mut());
+        if container.is_none_or(|container| container.programs.kill() == Victim::System) {
+            self.stop_killed(id);
         }
+        self.stirred = self.now;
+        id
     }
 
-    fn guest_that_is_up(&mut self, id: u32) -> Option<&mut Qemu> {
-        let vm = self.vm_mut(id);
-        let (is_here, guest) = (vm.is_here(), vm.guest);
-        vm.qemu.as_mut().filter(|qemu| is_here && qemu.is_up(guest))
+    /// The largest configured size that `vm` has had until now.
+    pub(crate) fn largest_size(&self, vm: &Vm<'_>) -> i64 {
+        let sizes = self.resized.iter().filter_map(|event| match event.what {
+            What::Edit {
+                vm: id,
+                edit: Edit::Memory(mib),
+            } if id == vm.guest.id => Some(mib),
+            _ => None,
+        });
+        sizes.fold(vm.guest.memory, i64::max)
     }
 
-    fn step_vm(&mut self, index: usize, reads: i64) {
+    /// Makes the file as the admin configured it follow a `rightsize` that was carried out: to `size`, or back without one.
+    pub(crate) fn record_rightsize(&mut self, id: u32, size: Option<i64>) {
+        let (at, vm) = (self.now, self.vm_mut(id));
+        let (next, before) = (vm.next_size(), vm.before_rightsize.take());
+        // The undo skips a size that was never active.
+        let before_pending = before.filter(|_| vm.runs() && next != vm.configured_size);
+        vm.before_rightsize = size.and(before_pending.or(Some(next)));
+        let size = size.or(before).unwrap_or(next);
+        vm.configured.set_now("memory", Some(&size.to_string()));
+        let is_live = |qemu: &Qemu| (vm.configured_size..=qemu.memory).contains(&size);
+        if vm.qemu.as_ref().is_none_or(is_live) {
+            vm.configured_size = size;
+        }
+        let what = What::Edit {
+            vm: id,
+            edit: Edit::Memory(size),
+        };
+        self.resized.push(Event { at, what });
+    }
+
+    fn step_vm(&mut self, index: usize, load: Load) {
         let (now, vm) = (self.now, &mut self.vms[index]);
-        let id = vm.guest.id;
-        match (&mut vm.place, &mut vm.qemu) {
-            (Place::Arriving { speed, resident }, Some(qemu)) => {
+        let (id, guest, need) = (vm.guest.id, vm.guest, vm.need());
+        if vm.stops_at.is_some_and(|at| at <= now) {
+            return self.stop(id);
+        }
+        let killed = match (&mut vm.place, &mut vm.qemu, &mut vm.container) {
+            (Place::Arriving { speed, resident }, Some(qemu), _) => {
                 *resident = (*resident + *speed).min(qemu.resident);
                 self.stirred = now;
                 if *resident == qemu.resident {
                     self.move_file(id, Place::Here);
                 }
+                return;
             }
-            (Place::Leaving { until }, _) if now >= *until => {
+            (Place::Leaving { until }, ..) if now >= *until => {
                 self.stop(id);
-                self.move_file(id, Place::Gone);
+                return self.move_file(id, Place::Gone);
             }
-            (_, Some(qemu)) => {
-                let used = qemu.used;
-                let victim = qemu.step(vm.guest, now, reads);
-                if qemu.used != used || !qemu.is_up(vm.guest) || now == qemu.busy_until {
-                    self.stirred = now;
-                }
-                self.harms
-                    .extend(victim.map(|victim| (id, Harm::KilledInside(victim))));
-                if victim == Some(Victim::System) {
-                    self.stop(id);
-                }
-            }
-            (_, None) => {
-                if vm.starts_at.is_some_and(|at| at <= now) && self.obstacle(id).is_none() {
+            (_, Some(qemu), _) => qemu
+                .step(guest, now, load)
+                .map(|victim| (victim, qemu.used)),
+            (_, _, Some(container)) => container.step(guest, now, load),
+            (_, None, None) => {
+                let is_due = vm.starts_at.is_some_and(|at| at.max(self.up_at) <= now);
+                if is_due && self.obstacle(id).is_none() {
                     self.start(id);
                 }
+                return;
+            }
+        };
+        let is_changing = |programs: &Programs| programs.is_changing(guest, now);
+        if vm.need() != need || vm.programs().is_some_and(is_changing) {
+            self.stirred = now;
+        }
+        if let Some((victim, need)) = killed {
+            let has = vm.usable().unwrap();
+            self.harms
+                .push((id, Harm::KilledInside { victim, need, has }));
+            if victim == Victim::System {
+                self.stop_killed(id);
             }
         }
     }
 
     fn start(&mut self, id: u32) {
         self.write_config(id, &with_pending_applied(&self.vm(id).text));
+        self.stirred = self.now;
         let (now, vm) = (self.now, self.vm_mut(id));
-        vm.starts_at = None;
+        (vm.starts_at, vm.configured_size) = (None, vm.next_size());
+        if vm.guest.is_container() {
+            vm.container = Some(Container::start(&vm.config, now));
         // QemuServer.pm: config_to_command, and the checks of QEMU itself.
-        if vm.config.plugged_vcpus() > vm.config.max_vcpus() {
-            return self.harms.push((id, Harm::StartRefused));
+        } else if vm.config.plugged_vcpus() > vm.config.max_vcpus() {
+            self.harms.push((id, Harm::StartRefused));
+        } else {
+            vm.qemu = Some(Qemu::start(vm.guest, &vm.config, now));
         }
-        vm.owners_size = vm.owners.at_next_start("memory").unwrap().parse().unwrap();
-        vm.qemu = Some(Qemu::start(vm.guest, &vm.config, now));
     }
 
-    fn stop(&mut self, id: u32) {
+    pub(crate) fn stop(&mut self, id: u32) {
         self.stirred = self.now;
         let vm = self.vm_mut(id);
-        vm.qemu = None;
+        (vm.qemu, vm.container, vm.stops_at) = (None, None, None);
         if let Place::Arriving { .. } = vm.place {
             vm.place = Place::Gone;
         }
     }
 
-    /// Gives a guest of the other node the balloon and the shared data that the agent of that node would.
-    fn reduce_elsewhere(&mut self, id: u32, size: i64) {
-        let options = [("shares", "0".to_owned()), ("balloon", size.to_string())];
-        let (node, then) = (
-            other_node(),
-            moment(0) - std::time::Duration::from_secs(3600),
-        );
-        authorize(&self.files, &node, vm_id(id), then).unwrap();
-        record_intent(&self.files, &node, vm_id(id), &options, then).unwrap();
-        let mut lines = ConfigLines::new(&self.vm(id).text);
-        for (option, value) in options {
-            lines.set_now(option, Some(&value));
-        }
-        self.write_config(id, &lines.text());
-    }
-
-    fn write_config(&mut self, id: u32, text: &str) {
-        self.files.put(&self.vm(id).path(), Some(text));
-        self.read_config(id);
-    }
-
-    /// Reads the file of a VM again, after the agent has written it.
-    pub(crate) fn read_config(&mut self, id: u32) {
-        let text = self.files.get(&self.vm(id).path()).unwrap();
-        let vm = self.vm_mut(id);
-        if text != vm.text {
-            (vm.config, vm.text) = (VmConfig::parse(&text), text);
-        }
-    }
-
-    fn move_file(&mut self, id: u32, place: Place) {
-        self.files.put(&self.vm(id).path(), None);
-        self.vm_mut(id).place = place;
-        self.write_config(id, &self.vm(id).text.clone());
-        self.write_cluster_state();
-    }
-
-    /// Writes what follows from the troubles and the places: the quorum, the locks, and the lists of pmxcfs and HA.
-    fn write_cluster_state(&mut self) {
-        self.files.lacks_quorum = self.has(Trouble::NoQuorum);
-        let state = if self.has(Trouble::HaFreeze) {
-            "freeze"
-        } else {
-            "started"
-        };
-        let (mut list, mut resources, mut states) = (Vec::new(), String::new(), Vec::new());
-        for guest in &self.day.guests {
-            let (id, vm) = (guest.id, self.vm(guest.id));
-            let node = if vm.is_here() { node() } else { other_node() };
-            list.push(format!(
-                r#""{id}": {{"node": "{node}", "type": "qemu", "version": 1}}"#
-            ));
-            if guest.has_ha {
-                resources += &format!("vm: {id}\n\tstate started\n\n");
-                states.push(format!(
-                    r#""vm:{id}": {{"node": "{node}", "state": "{state}"}}"#
-                ));
-            }
-            let lock = match vm.place {
-                Place::Leaving { .. } | Place::Arriving { .. } => Some("migrate"),
-                _ => self.has(Trouble::Backup { vm: id }).then_some("backup"),
-            };
-            if lock != vm.config.lock.as_deref() {
-                let mut lines = ConfigLines::new(&vm.text);
-                lines.set_now("lock", lock);
-                self.write_config(id, &lines.text());
-            }
-        }
-        let (list, states) = (list.join(","), states.join(","));
-        for (path, text) in [
-            (".vmlist", format!(r#"{{"version": 1, "ids": {{{list}}}}}"#)),
-            (
-                ".members",
-                r#"{"nodename": "pve1", "version": 1}"#.to_owned(),
-            ),
-            ("ha/resources.cfg", resources),
-            (
-                "ha/manager_status",
-                format!(r#"{{"service_status": {{{states}}}}}"#),
-            ),
-        ] {
-            self.files.put(path, Some(&text));
-        }
+    /// Stops a guest that was killed. It starts again later, or the rest of the day would be easy. No guest boots while the
+    /// last commands run, since a booting guest cannot be compared with its configured size.
+    fn stop_killed(&mut self, id: u32) {
+        self.stop(id);
+        let (now, vm) = (self.now, self.vm_mut(id));
+        let again = now + (RESTARTS_AFTER << vm.deaths.min(6));
+        vm.starts_at = vm
+            .starts_at
+            .or((again < END - RESTARTS_AFTER).then_some(again));
+        vm.deaths += 1;
     }
 }

@@ -2,15 +2,20 @@
 
 use vm_autoscale_pve::{Hotplug, VmConfig};
 
-use crate::day::{Event, Guest, QEMU, What};
+use super::Load;
+use super::programs::{Programs, Victim};
+use crate::day::{Guest, QEMU};
 
-/// The speeds of a balloon that takes memory and that returns it, in MiB a second.
-const INFLATES: i64 = 300;
-const DEFLATES: i64 = 2000;
+/// The speeds of a balloon in MiB a second, as measured on Proxmox's QEMU in emulation: while it takes free pages, while it
+/// takes pages that the guest has touched, on an overloaded node, and while it returns memory (215 to 292).
+const TAKES_FREE: i64 = 201;
+const TAKES_TOUCHED: i64 = 149;
+const TAKES_IN_OVERLOAD: i64 = 45;
+const RETURNS: i64 = 215;
+/// The memory of a QEMU that has never executed its guest, as recorded.
+const PRELAUNCH: i64 = 40;
 /// The speed at which Windows writes zeroes to its memory at boot.
 const ZEROES: i64 = 1024;
-/// The speed at which the programs allocate their memory after a boot.
-const PROGRAMS_START: i64 = 100;
 /// The memory of a VM with memory hotplug beside its modules (Memory.pm: STATICMEM).
 const WITHOUT_MODULES: i64 = 1024;
 /// The memory that the kernel keeps free; an allocation that needs it starts the OOM killer.
@@ -29,20 +34,15 @@ pub(crate) struct Statistics {
     pub(crate) kills: u64,
 }
 
-/// The victim of a guest's OOM killer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Victim {
-    /// The program of the rise at this second.
-    Rise(u32),
-    /// The programs that always run. The guest is dead.
-    System,
-}
-
 #[derive(Debug, Clone)]
 pub(crate) struct Qemu {
     pub(crate) started: u32,
+    /// The second at which the last boot began.
+    pub(crate) booted: u32,
     /// Whether the guest ran on another node before.
     pub(crate) is_resumed: bool,
+    /// Whether `vzdump` has started the process to read the disks of a stopped VM. The guest does not execute.
+    pub(crate) is_prelaunch: bool,
     /// The memory with all modules.
     pub(crate) memory: i64,
     pub(crate) vcpus: u32,
@@ -56,19 +56,18 @@ pub(crate) struct Qemu {
     rests: bool,
     /// The second at which the balloon driver loads.
     driver_at: u32,
-    /// The memory of the programs that always run, as far as they have started.
-    base: i64,
-    pub(crate) rise: Option<Event>,
+    pub(crate) programs: Programs,
     /// The memory of the kernel and all programs.
     pub(crate) used: i64,
     pub(crate) cache: i64,
     /// The memory of the node that the process occupies.
     pub(crate) resident: i64,
-    pub(crate) busy_until: u32,
     reclaimed: i64,
     kills: u64,
     /// The seconds between two polls of the statistics.
     pub(crate) polls_every: u32,
+    /// The state of the guest in the last second. The statistics of a poll are that old.
+    measured: Option<Statistics>,
     pub(crate) statistics: Option<Statistics>,
 }
 
@@ -78,21 +77,22 @@ impl Qemu {
         let memory = config.memory.0 as i64;
         let mut qemu = Self {
             started: now,
+            booted: now,
             is_resumed: false,
+            is_prelaunch: false,
             memory,
             vcpus: config.plugged_vcpus(),
             has_modules: config.hotplug.contains(&Hotplug::Memory),
-            deflates_on_oom: config.deflate_on_oom == Some(true) && !guest.is_windows,
+            deflates_on_oom: config.deflate_on_oom == Some(true) && !guest.is_windows(),
             target: config.balloon.map_or(memory, |size| size.0 as i64),
             actual: memory,
             rests: false,
             driver_at: 0,
-            base: 0,
-            rise: None,
+            programs: Programs::default(),
             used: 0,
             cache: 0,
             resident: QEMU,
-            busy_until: 0,
+            measured: None,
             reclaimed: 0,
             kills: 0,
             polls_every: 2,
@@ -102,28 +102,35 @@ impl Qemu {
         qemu
     }
 
+    /// The process for the backup of a stopped VM.
+    pub(crate) fn prelaunch(guest: &Guest, config: &VmConfig, now: u32) -> Self {
+        Self {
+            is_prelaunch: true,
+            resident: PRELAUNCH,
+            ..Self::start(guest, config, now)
+        }
+    }
+
     /// Begins a boot. The guest has all memory until its balloon driver loads.
     pub(crate) fn reset(&mut self, guest: &Guest, now: u32) {
-        self.driver_at = now + if guest.is_windows { 30 } else { 8 };
-        (self.actual, self.rests, self.rise, self.statistics) = (self.memory, false, None, None);
-        (self.base, self.cache, self.reclaimed, self.kills) = (0, 0, 0, 0);
+        self.booted = now;
+        self.driver_at = now + if guest.is_windows() { 30 } else { 8 };
+        (self.actual, self.rests, self.programs) = (self.memory, false, Programs::default());
+        (self.measured, self.statistics) = (None, None);
+        (self.cache, self.reclaimed, self.kills) = (0, 0, 0);
     }
 
     /// Skips the boot of a guest that has run for a while, and has up to `cache` in its page cache.
     pub(crate) fn settle(&mut self, guest: &Guest, cache: i64) {
-        (self.driver_at, self.base, self.actual) = (0, guest.base, self.target);
-        self.used = Guest::kernel(self.memory) + self.base;
+        (self.driver_at, self.programs, self.actual) = (0, Programs::up(guest), self.target);
+        self.used = Guest::kernel(self.memory) + guest.base;
         self.cache = cache.min(self.actual - self.used - WATERMARK).max(0);
         self.resident = QEMU
-            + if guest.is_windows {
+            + if guest.is_windows() {
                 self.actual
             } else {
                 self.used + self.cache
             };
-    }
-
-    pub(crate) fn is_up(&self, guest: &Guest) -> bool {
-        self.base == guest.base
     }
 
     pub(crate) fn set_balloon(&mut self, target: i64) {
@@ -143,66 +150,77 @@ impl Qemu {
         self.actual - self.offline(guest)
     }
 
-    /// Simulates the second `now`, in which the page cache can grow by `reads`.
-    pub(crate) fn step(&mut self, guest: &Guest, now: u32, reads: i64) -> Option<Victim> {
+    /// The memory that the balloon can take in this second. It takes the free pages of the guest first. Linux has reported
+    /// those to the node already, so that frees nothing there.
+    fn takes(&self, guest: &Guest, load: Load) -> i64 {
+        let free = (self.usable(guest) - self.used - self.cache - WATERMARK).clamp(0, TAKES_FREE);
+        match (load.is_overloaded, guest.is_windows()) {
+            (true, _) => TAKES_IN_OVERLOAD,
+            (false, true) => TAKES_TOUCHED,
+            (false, false) => free + TAKES_TOUCHED * (TAKES_FREE - free) / TAKES_FREE,
+        }
+    }
+
+    /// Simulates the second `now`. Returns the victim of the guest's OOM killer.
+    pub(super) fn step(&mut self, guest: &Guest, now: u32, load: Load) -> Option<Victim> {
+        if self.is_prelaunch {
+            return None;
+        }
         let kernel = Guest::kernel(self.memory - self.offline(guest));
         if now < self.driver_at {
             // The pages of an earlier boot stay on the node until the driver reports them as free.
             self.used = kernel;
-            self.resident = match guest.is_windows {
+            self.resident = match guest.is_windows() {
                 true => (self.resident + ZEROES).min(QEMU + self.usable(guest)),
                 false => self.resident.max(QEMU + kernel),
             };
             return None;
         }
-        if !self.rests {
+        let most = (self.actual + RETURNS).min(self.memory);
+        if !self.rests && self.actual != self.target {
             self.actual = self
                 .target
-                .clamp(self.actual - INFLATES, self.actual + DEFLATES);
+                .max(self.actual - self.takes(guest, load))
+                .min(most);
         }
-        self.base = (self.base + PROGRAMS_START).min(guest.base);
-        self.rise.take_if(|rise| now >= rise.end());
-        self.used = kernel + self.base;
-        if let Some(Event {
-            at,
-            what: What::Rise { mib, speed, .. },
-        }) = self.rise
-        {
-            self.used += mib.min(speed * i64::from(now - at));
-        }
+        self.programs.step(guest, now);
 
-        let lacks = self.used + MIN_FREE - self.usable(guest);
+        let lacks = kernel + self.programs.size() + MIN_FREE - self.usable(guest);
         if lacks > 0 && self.deflates_on_oom {
             self.rests |= self.actual <= self.target;
-            self.actual = (self.actual + lacks).min(self.memory);
+            let gets = lacks.min(most - self.actual);
+            self.actual += gets;
+            if self.actual < self.memory {
+                self.programs.hold_back(lacks - gets);
+            }
         }
+        self.used = kernel + self.programs.size();
         let usable = self.usable(guest);
         let victim = (self.used + MIN_FREE > usable).then(|| {
             self.kills += 1;
-            self.rise
-                .take()
-                .map_or(Victim::System, |rise| Victim::Rise(rise.at))
+            self.programs.kill()
         });
 
         let available = (usable - self.used - WATERMARK).max(0);
         self.reclaimed += (self.cache - available).max(0);
-        self.cache = (self.cache + reads).min(guest.files).min(available);
+        self.cache = load.fill(guest, self.cache).min(available);
         // Linux reports its free pages to the node, and Windows does not.
         self.resident = QEMU
-            + if guest.is_windows {
+            + if guest.is_windows() {
                 usable
             } else {
                 usable.min(self.used + self.cache)
             };
         if (now + guest.id).is_multiple_of(self.polls_every) {
-            self.statistics = Some(Statistics {
-                at: now,
-                need: usable - available,
-                available,
-                reclaimed: self.reclaimed,
-                kills: self.kills,
-            });
+            self.statistics = self.measured;
         }
+        self.measured = Some(Statistics {
+            at: now,
+            need: usable - available,
+            available,
+            reclaimed: self.reclaimed,
+            kills: self.kills,
+        });
         victim
     }
 }

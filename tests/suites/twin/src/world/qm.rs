@@ -1,4 +1,4 @@
-//! `qm set` and pvestatd's auto-ballooning.
+//! `qm set`, `pct set` and pvestatd's auto-ballooning.
 
 use vm_autoscale_pve::config_file::ConfigLines;
 use vm_autoscale_pve::{Hotplug, VmConfig};
@@ -25,11 +25,14 @@ pub(crate) fn with_pending_applied(text: &str) -> String {
 }
 
 impl World<'_> {
-    /// `qm set` (API2/Qemu.pm: update_vm_api; QemuServer.pm: vmconfig_hotplug_pending). An error says why Proxmox VE
-    /// refuses it.
+    /// `qm set` (API2/Qemu.pm: update_vm_api; QemuServer.pm: vmconfig_hotplug_pending). For a container, this is
+    /// `pct set`. An error says why Proxmox VE refuses it.
     pub(crate) fn qm_set(&mut self, id: u32, settings: &[Setting<'_>]) -> Result<(), String> {
         if let Some(why) = self.obstacle(id) {
             return Err(why.to_owned());
+        }
+        if self.vm(id).guest.is_container() {
+            return self.pct_set(id, settings);
         }
         let vm = self.vm_mut(id);
         let number = |name: &str| {
@@ -84,6 +87,25 @@ impl World<'_> {
             }
         }
         self.write_config(id, &lines.text());
+        Ok(())
+    }
+
+    /// `pct set` changes a running container at once, but only for values that the file does not have yet (LXC/Config.pm:
+    /// vmconfig_hotplug_pending).
+    fn pct_set(&mut self, id: u32, settings: &[Setting<'_>]) -> Result<(), String> {
+        let mut lines = ConfigLines::new(&self.vm(id).text);
+        for (option, value) in settings {
+            if !["cores", "cpulimit", "memory", "tags"].contains(option) {
+                return Err(format!("a container has no option {option}"));
+            }
+            lines.set_now(option, value.as_deref());
+        }
+        let before = self.vm(id).config.memory;
+        self.write_config(id, &lines.text());
+        let vm = self.vm_mut(id);
+        if let Some(container) = vm.container.as_mut().filter(|_| vm.config.memory != before) {
+            container.set_limits(vm.config.memory.0 as i64);
+        }
         Ok(())
     }
 

@@ -1,16 +1,16 @@
-//! `vm-autoscale rightsize`. It needs no daemon, so the day without the agent has it too.
+//! `vm-autoscale rightsize` and its undo.
 
 use vm_autoscale_cluster::{OwnedConfig, Resize, ResizeLimits};
-use vm_autoscale_model::{Amount, Mib};
+use vm_autoscale_model::{Amount, Mib, Resource};
 use vm_autoscale_pve::ladder::ModuleLimits;
 use vm_autoscale_pve::{StartNode, StartNodes};
 
 use super::{World, node, vm_id};
 
 impl World<'_> {
-    /// Gives a VM the owner's size `mib`, unless the command fails or leaves the VM out.
-    pub(super) fn rightsize(&mut self, id: u32, mib: i64) -> Option<()> {
-        if self.obstacle(id).is_some() {
+    /// Gives a VM the configured size `mib`, or without one the size from before, unless the command fails or leaves the VM out.
+    pub(crate) fn rightsize(&mut self, id: u32, mib: Option<i64>) -> Option<()> {
+        if self.obstacle(id).is_some() || self.vm(id).guest.is_container() {
             return None;
         }
         let here = StartNode {
@@ -25,7 +25,9 @@ impl World<'_> {
             },
             keeps_ceiling: false,
         };
-        let order = Resize::To(Amount::Memory(Mib(mib as u64)));
+        let order = mib.map_or(Resize::Undo(Resource::Memory), |mib| {
+            Resize::To(Amount::Memory(Mib(mib as u64)))
+        });
         let guest = OwnedConfig::read(&self.files, &node(), vm_id(id)).ok()?;
         let plan = guest
             .plan_resize(&self.files, order, &limits)
@@ -34,13 +36,12 @@ impl World<'_> {
         let runs = self.vm(id).qemu.is_some();
         guest.resize(&self.files, &plan, runs).ok()?;
         self.read_config(id);
-
-        // This is the file that a release and the undo of `prepare` must leave.
-        let owners = &mut self.vm_mut(id).owners;
-        let least = owners.active("balloon").and_then(|it| it.parse().ok());
-        let least = least.map(|least: i64| least.min(mib).to_string());
-        owners.set_now("balloon", least.as_deref());
-        owners.set_now("memory", Some(&mib.to_string()));
+        if runs && !plan.live.is_empty() {
+            let live = plan.live.iter();
+            let live = live.map(|it| (it.option.as_str(), Some(it.value.clone())));
+            self.qm_set(id, &Vec::from_iter(live)).ok();
+        }
+        self.record_rightsize(id, mib);
         Some(())
     }
 }

@@ -1,0 +1,78 @@
+//! The readings of a container. They come from its control group at each tick, so they have no delay.
+
+use std::time::Duration;
+
+use vm_autoscale_levers::lever_states;
+use vm_autoscale_model::{
+    Capabilities, CapabilityCause, ContainerView, Cores, MemoryNeed, Mib, Percent, Power, Reading,
+    Source, VmView,
+};
+use vm_autoscale_pve::container_capabilities;
+
+use super::{cpu_usage, mib, stopped};
+use crate::agent::{CPUS, span};
+use crate::world::{Container, Vm, World, moment};
+
+#[derive(Debug, Default)]
+pub(super) struct Watch {
+    /// The second of the last reading, and the number of kills until then.
+    last: Option<(u32, u64)>,
+}
+
+/// The memory that the node keeps for a container that grows before the agent reacts (`ContainerCgroup::growth_room`).
+pub(super) fn sudden_growth(container: &Container) -> Mib {
+    let occupied = container.programs.size();
+    mib((occupied / 10).max(64).min(container.limit - occupied))
+}
+
+impl Watch {
+    pub(super) fn view(&mut self, world: &World<'_>, vm: &Vm<'_>, since: Duration) -> VmView {
+        let (config, mut view) = (&vm.config, stopped(vm));
+        let Some(container) = &vm.container else {
+            return view;
+        };
+        let (now, at) = (world.now, moment(world.now));
+        let (read, kills) =
+            (self.last.replace((now, container.kills))).unwrap_or((now, container.kills));
+        view.power = Power::Running;
+        // The agent knows the uptime only if it has seen the start.
+        if container.started > 0 {
+            view.uptime = Reading::known(span(now - container.started), at, Source::Cgroup);
+        }
+
+        let cores = config.cpulimit.unwrap_or(Cores::whole(config.cores));
+        let is_throttled = now < container.programs.busy_until;
+        view.cpu.usage = cpu_usage(vm, cores.as_f64(), now, since).map(|mut usage| {
+            usage.throttled = config
+                .cpulimit
+                .map(|_| Percent::whole(if is_throttled { 100 } else { 0 }));
+            usage
+        });
+        view.cpu.vcpus = Reading::known(config.cores, at, Source::Cgroup);
+        view.cpu.limit = Reading::known(config.cpulimit, at, Source::Cgroup);
+        view.cpu.ceiling = CPUS;
+
+        let need = MemoryNeed {
+            need: mib(vm.need()),
+            includes_cache: false,
+            available: None,
+            pressure: container.pressed_at > Some(read),
+            out_of_memory: container.kills > kills,
+        };
+        let memory = &mut view.memory;
+        memory.ceiling = Reading::known(mib(container.limit), at, Source::Cgroup);
+        memory.resident = Reading::known(need.need, at, Source::Cgroup);
+        memory.need = Reading::known(need, at, Source::Cgroup);
+        (memory.killed, memory.offline) = (Some(container.kills), None);
+        view.container = Some(ContainerView {
+            squeezed: container.squeezed_at.map(moment),
+            growth_room: sudden_growth(container),
+        });
+
+        view.can = Capabilities::none(CapabilityCause::OnlyForVms);
+        let node = (CPUS, mib(world.day.memory));
+        view.can.container = container_capabilities(config, Some(config.cores), node);
+        view.levers = lever_states(&view, at);
+        view
+    }
+}

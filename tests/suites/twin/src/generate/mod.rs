@@ -1,0 +1,205 @@
+//! Draws a day from a seed: the guests, the `episodes` of the day, and the memory of the node.
+
+mod episodes;
+
+use fastrand::Rng;
+
+use crate::day::{
+    Begins, CACHES_FILL, Command, Day, END, Event, Guest, LARGE, OWN_USE, QEMU, SHRINKING, System,
+    What,
+};
+
+/// The fastest slow rise, in MiB a second. A reduced VM with 512 MiB available survives it for ten seconds.
+pub const SLOW_RISE: i64 = 50;
+/// The fastest rise that a real reduced guest has survived.
+pub const MODERATE_RISE: i64 = 200;
+const FASTEST_RISE: i64 = 1024;
+/// The fastest page cache that the answer about failover assumes.
+pub const SLOW_CACHE: i64 = 60;
+/// `host.reserve_memory`.
+pub const RESERVE: i64 = 2048;
+
+/// The day of `seed`.
+pub fn day(seed: u64) -> Day {
+    let mut rng = Rng::with_seed(seed);
+    let overcommit = (rng.u32(..5) >= 2).then(|| rng.i64(120..=200));
+    // A node on which the guests do not even fit at rest exists nowhere, so it gets other guests.
+    let days = std::iter::repeat_with(|| Draw::day(seed, rng.fork(), overcommit));
+    days.take(1000).find(fits_at_rest).unwrap()
+}
+
+/// The speed of a rise, in MiB a second.
+pub(crate) fn rise_speed(rng: &mut Rng) -> i64 {
+    match rng.u32(..3) {
+        0 => rng.i64(25..=SLOW_RISE),
+        1 => rng.i64(SLOW_RISE + 1..=MODERATE_RISE),
+        _ => rng.i64(MODERATE_RISE + 1..=FASTEST_RISE),
+    }
+}
+
+/// The speed at which the guests read their usual files, in MiB a second.
+pub(crate) fn cache_speed(rng: &mut Rng) -> i64 {
+    match rng.u32(..3) {
+        0 => rng.i64(20..=SLOW_CACHE),
+        _ => CACHES_FILL,
+    }
+}
+
+/// Whether the node keeps its reserve at midnight, and with all guests that ever run at their smallest sizes.
+fn fits_at_rest(day: &Day) -> bool {
+    let smallest = |guest: &Guest| match guest.system {
+        System::Container { .. } => guest.base,
+        System::Windows if guest.begins == Begins::Running => QEMU + guest.memory,
+        _ if guest.tag.is_none() && guest.balloon.is_none() => QEMU + guest.memory,
+        _ => {
+            let least = guest.balloon.unwrap_or(guest.memory / 4);
+            QEMU + least.max(guest.need_at_rest() + 768)
+        }
+    };
+    OWN_USE + RESERVE + day.guests_that_run().map(smallest).sum::<i64>() <= day.memory
+}
+
+struct Draw {
+    rng: Rng,
+    day: Day,
+}
+
+impl Draw {
+    /// A day whose configured sizes are `overcommit` percent of the node's memory, or fit.
+    fn day(seed: u64, mut rng: Rng, overcommit: Option<i64>) -> Day {
+        let mut last_commands = [Command::Release, Command::Undo];
+        rng.shuffle(&mut last_commands);
+        let day = Day {
+            seed,
+            sizes_fit: overcommit.is_none(),
+            memory: 0,
+            guests: Vec::new(),
+            // At once, or after the hour in which the agent only watches a new guest.
+            caches_fill_at: if rng.bool() { 0 } else { 3700 },
+            cache_speed: cache_speed(&mut rng),
+            events: Vec::new(),
+            last_commands,
+        };
+        let mut draw = Self { rng, day };
+        draw.vms();
+        draw.containers();
+        draw.preparations();
+        draw.episodes();
+        // The guests use what the last releases have given them.
+        draw.add(END + 120, What::CachesFill { lasts: 120 });
+        draw.day.events.sort_by_key(|event| event.at);
+        draw.day.memory = draw.memory(overcommit);
+        draw.day
+    }
+
+    fn chance(&mut self, percent: u32) -> bool {
+        self.rng.u32(..100) < percent
+    }
+
+    fn pick<T: Copy>(&mut self, of: &[T]) -> T {
+        of[self.rng.usize(..of.len())]
+    }
+
+    fn add(&mut self, at: u32, what: What) {
+        self.day.events.push(Event { at, what });
+    }
+
+    fn order(&mut self, at: u32, vm: u32, command: Command) {
+        self.add(at, What::Command { vm, command });
+    }
+
+    fn vms(&mut self) {
+        let running = self.rng.u32(if self.day.sizes_fit { 3..=5 } else { 5..=7 });
+        let later = self.rng.u32(1..=3);
+        let ballooned = self.pick(&[0, 0, 20, 100]);
+        for index in 0..running + later {
+            let memory = self.pick(&[4096, 8192, 8192, 8192, 16384]);
+            let is_windows = self.chance(12);
+            let tag = match self.rng.u32(..100) {
+                ..12 => None,
+                12..40 => Some(LARGE),
+                _ => Some("autoscale"),
+            };
+            let base = self.rng.i64(500..=memory / 5);
+            let balloon = self
+                .chance(ballooned)
+                .then_some((base + 1024).max(memory / 4));
+            let is_reduced = tag.is_some() && self.chance(70);
+            let begins = match index < running {
+                true => Begins::Running,
+                false if self.chance(55) => Begins::Stopped,
+                false => Begins::Elsewhere {
+                    reduced_to: is_reduced.then_some(memory / 2),
+                },
+            };
+            let guest = Guest {
+                id: 101 + index,
+                memory,
+                balloon,
+                cores: self.pick(&[2, 4]),
+                tag,
+                system: if is_windows {
+                    System::Windows
+                } else {
+                    System::Linux
+                },
+                reports_stalls: !is_windows && self.chance(50),
+                onlines_modules: self.chance(60),
+                has_ha: self.chance(60),
+                base,
+                files: self.pick(&[512, memory / 2, memory * 2, memory * 2, memory * 2]),
+                begins,
+            };
+            self.day.guests.push(guest);
+        }
+    }
+
+    fn containers(&mut self) {
+        for index in 0..self.pick(&[0, 0, 1, 2, 3]) {
+            let memory = self.pick(&[512, 1024, 2048, 4096]);
+            let guest = Guest {
+                id: 201 + index,
+                memory,
+                balloon: None,
+                cores: self.pick(&[2, 4]),
+                tag: self.pick(&[None, Some("autoscale"), Some(LARGE), Some(SHRINKING)]),
+                system: System::Container {
+                    has_huge_pages: self.chance(30),
+                },
+                reports_stalls: true,
+                onlines_modules: false,
+                has_ha: self.chance(30),
+                base: self.rng.i64(16..=memory / 3),
+                files: self.pick(&[64, memory / 2, memory * 2]),
+                begins: Begins::Running,
+            };
+            self.day.guests.push(guest);
+        }
+    }
+
+    /// Most VMs that may grow beyond their configured size are prepared in the first hour.
+    fn preparations(&mut self) {
+        for guest in self.day.guests.clone() {
+            if guest.tag == Some(LARGE) && guest.system == System::Linux && self.chance(80) {
+                let (vm, at) = (guest.id, self.rng.u32(100..2000));
+                let deflate_on_oom = self.chance(40);
+                self.order(at, vm, Command::Prepare { deflate_on_oom });
+                self.add(at + 60, What::PowerCycle { vm });
+            }
+        }
+    }
+
+    /// The memory of the node. If the sizes fit, they often leave nothing beyond the reserve.
+    fn memory(&mut self, overcommit: Option<i64>) -> i64 {
+        let spare = self.pick(&[0, 0, 1, 3, 10]);
+        let guests = self.day.guests_that_run();
+        if let Some(percent) = overcommit {
+            return guests.map(|guest| guest.memory).sum::<i64>() * 100 / percent;
+        }
+        let process = |guest: &Guest| if guest.is_container() { 0 } else { QEMU };
+        let sizes: i64 = guests
+            .map(|guest| self.day.largest_size(guest) + process(guest))
+            .sum();
+        OWN_USE + RESERVE + sizes + sizes * spare / 100
+    }
+}

@@ -1,0 +1,156 @@
+//! Finds the cause of a kill, from the truth of the world at that second. Both runs of a day use the same causes.
+
+use vm_autoscale_pve::Hotplug;
+
+use super::{GuestCause, HostCause, Judge};
+use crate::day::{OWN_USE, QEMU, Trouble};
+use crate::generate::{MODERATE_RISE, RESERVE, SLOW_RISE};
+use crate::world::{Place, Victim, Vm, World};
+
+/// The seconds that the agent gets to catch up after it was stopped or hindered.
+const CATCHES_UP: u32 = 30;
+/// A kill by the host is put down to a start or a command of this many seconds before.
+const FILLS_WITHIN: u32 = 300;
+/// The memory beyond its need without which a guest cannot run.
+const MARGIN: i64 = 128;
+
+fn is_above_size(vm: &Vm<'_>) -> bool {
+    vm.usable()
+        .is_some_and(|has| has > vm.configured_size + 256)
+}
+
+impl Judge {
+    /// Whether the second `at` is at most `seconds` ago, in a run with the agent.
+    fn is_recent(&self, world: &World<'_>, at: Option<u32>, seconds: u32) -> bool {
+        self.has_agent && at.is_some_and(|at| world.now - at <= seconds)
+    }
+
+    pub(super) fn host_cause(&self, world: &World<'_>) -> HostCause {
+        let now = world.now;
+        let any = |applies: &dyn Fn(&Vm<'_>) -> bool| world.vms.iter().any(applies);
+        let need = |vm: &Vm<'_>| vm.resident().min(vm.need() + QEMU);
+        let needs: i64 = world.vms.iter().map(need).sum();
+        let has_deflated = |vm: &Vm<'_>| {
+            let qemu = vm.qemu.as_ref().filter(|qemu| qemu.deflates_on_oom);
+            qemu.is_some_and(|qemu| qemu.used > qemu.target)
+        };
+        let has_arrived = |vm: &Vm<'_>| {
+            let qemu = vm.qemu.as_ref().filter(|_| vm.runs());
+            qemu.is_some_and(|qemu| qemu.booted > 0 && now - qemu.booted <= FILLS_WITHIN)
+        };
+        let had_room_made = |vm: &Vm<'_>| {
+            has_arrived(vm)
+                && self.is_recent(
+                    world,
+                    self.made_room.get(&vm.guest.id).copied(),
+                    FILLS_WITHIN,
+                )
+        };
+        let is_booting = |vm: &Vm<'_>| {
+            vm.programs()
+                .is_some_and(|programs| !programs.is_up(vm.guest))
+        };
+        let is_rising = |vm: &Vm<'_>| vm.programs().is_some_and(|programs| programs.is_rising());
+        let node_boots = world.shuts_down_until > 0
+            && (world.shuts_down_until..=world.up_at + FILLS_WITHIN).contains(&now);
+        let causes = [
+            (
+                self.is_recent(world, self.stopped.max(self.paused), CATCHES_UP),
+                HostCause::AgentAbsent,
+            ),
+            (
+                OWN_USE + needs > world.day.memory,
+                HostCause::NeedsExceedNode,
+            ),
+            (any(&has_deflated), HostCause::DeflateOnOom),
+            (
+                world.day.sizes_fit && any(&is_above_size),
+                HostCause::GrownGuest,
+            ),
+            (
+                self.is_recent(world, self.hindered, CATCHES_UP),
+                HostCause::ReclaimHindered,
+            ),
+            (any(&had_room_made), HostCause::StartAfterMakeRoom),
+            (
+                any(&|vm| vm.guest.is_windows() && is_booting(vm)),
+                HostCause::WindowsBoots,
+            ),
+            (
+                self.is_recent(world, self.committed, FILLS_WITHIN),
+                HostCause::AfterCommand,
+            ),
+            (node_boots, HostCause::NodeBoots),
+            (any(&has_arrived), HostCause::Arrival),
+            (any(&is_rising), HostCause::ProgramRises),
+        ];
+        first(causes).unwrap_or(HostCause::CachesGrow)
+    }
+
+    pub(super) fn guest_cause(
+        &self,
+        world: &World<'_>,
+        vm: &Vm<'_>,
+        victim: Victim,
+        need: i64,
+    ) -> GuestCause {
+        let (id, guest) = (vm.guest.id, vm.guest);
+        let speed = match victim {
+            Victim::Rise { speed, .. } => speed,
+            Victim::System => 0,
+        };
+        let need = need + if guest.is_container() { 0 } else { MARGIN };
+        let has_dimms = vm.config.hotplug.contains(&Hotplug::Memory);
+        let is_managed = self.has_agent && vm.is_managed();
+        let is_stopped = self.is_recent(world, self.stopped, CATCHES_UP);
+        let is_at_reserve = world.available() < RESERVE + 256;
+        let has_grown = |other: &Vm<'_>| other.guest.id != id && is_above_size(other);
+        let is_hindered = self.is_recent(world, self.hindered, CATCHES_UP);
+        let causes = [
+            (need > vm.configured_size, GuestCause::AboveConfiguredSize),
+            (
+                has_dimms && !guest.onlines_modules,
+                GuestCause::OfflineDimms,
+            ),
+            (
+                !is_managed && vm.config.is_auto_ballooned(),
+                GuestCause::AutoBallooning,
+            ),
+            (!is_managed, GuestCause::Unmanaged),
+            (
+                is_stopped && world.now <= world.shuts_down_until,
+                GuestCause::NodeShutdown,
+            ),
+            (is_stopped, GuestCause::AgentStopped),
+            (
+                self.is_recent(world, self.paused, CATCHES_UP),
+                GuestCause::Paused,
+            ),
+            (
+                matches!(vm.place, Place::Leaving { .. }),
+                GuestCause::Migration,
+            ),
+            (need > vm.next_size(), GuestCause::PendingSmallerMemory),
+            (victim == Victim::System, GuestCause::TooSmallAtRest),
+            (
+                is_at_reserve && world.vms.iter().any(has_grown),
+                GuestCause::GrownNeighbour,
+            ),
+            (is_at_reserve, GuestCause::NodeAtReserve),
+            (guest.is_container(), GuestCause::ReducedContainer),
+            (speed > MODERATE_RISE, GuestCause::FastRise),
+            (speed > SLOW_RISE, GuestCause::ModerateRise),
+            (
+                is_hindered || world.has(Trouble::Backup { vm: id }),
+                GuestCause::SlowRiseInTrouble,
+            ),
+        ];
+        first(causes).unwrap_or(GuestCause::SlowRise)
+    }
+}
+
+fn first<T>(causes: impl IntoIterator<Item = (bool, T)>) -> Option<T> {
+    causes
+        .into_iter()
+        .find_map(|(applies, cause)| applies.then_some(cause))
+}

@@ -1,0 +1,115 @@
+//! The kinds of failures. Each loss has the first cause in its list that applies, so the order of a list is part of its meaning.
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    /// The OOM killer of the host ends a QEMU, or a process in a container.
+    HostKill(HostCause),
+    /// The OOM killer of a guest ends a process.
+    GuestKill(GuestCause),
+    StartRefused,
+    /// The configured sizes fit, and the day without the agent lacks this loss. The loss also counts with its own kind.
+    LossOnlyWithAgent,
+    /// The day has more host kills than without the agent, or as many and more other losses.
+    WorseDay,
+    /// A growth follows a shrink at once.
+    OwnShrink,
+    ShrinksAndGrows,
+    GrowsWithoutNeed,
+    /// A command commits more memory than the node has.
+    CommandOvercommits,
+    /// The memory of a VM is not free at its start after `make-room`, although managed VMs have it idle.
+    MakeRoomInVain,
+    FileNotRestored,
+    GuestNotRestored,
+    /// A guest keeps the memory above its configured size that it has taken by `deflate-on-oom`.
+    KeepsDeflatedMemory,
+    /// A guest keeps more than its configured size in another way.
+    GuestKeepsMore,
+    /// A VM keeps its ceiling, because a tool has deleted `shares` while the VM had not opted in.
+    UnmanagedKeepsCeiling,
+    /// A release waits although the configured sizes fit.
+    ReleaseWaits,
+    /// A release waits although its guest is stopped.
+    ReleaseNeverEnds,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum HostCause {
+    /// The agent is stopped or paused, or was until a moment ago.
+    AgentAbsent,
+    /// The programs of the guests alone need more than the node has.
+    NeedsExceedNode,
+    /// A VM has taken memory out of its balloon by `deflate-on-oom`.
+    DeflateOnOom,
+    /// The configured sizes fit, and a guest has more than its own.
+    GrownGuest,
+    /// A lack of quorum, frozen HA, a slow or failing `qm`, or an overloaded node keeps the agent from reclaiming in time.
+    ReclaimHindered,
+    /// A VM has just started, after `make-room`.
+    StartAfterMakeRoom,
+    /// Windows writes to all its memory while it boots.
+    WindowsBoots,
+    /// A command has just given a guest more memory.
+    AfterCommand,
+    /// The guests start after a boot of the node.
+    NodeBoots,
+    /// A guest has just started, rebooted, failed over or migrated in.
+    Arrival,
+    /// A program allocates memory.
+    ProgramRises,
+    /// Page caches grow.
+    CachesGrow,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum GuestCause {
+    /// The guest needs more than its configured size.
+    AboveConfiguredSize,
+    /// The guest has DIMMs that it leaves offline.
+    OfflineDimms,
+    /// pvestatd moves the balloon, and no agent manages the VM.
+    AutoBallooning,
+    /// The guest has not opted in, and has less than its configured size for another reason.
+    Unmanaged,
+    /// The agent has stopped for a shutdown of the node, while the guest still works.
+    NodeShutdown,
+    AgentStopped,
+    Paused,
+    /// The guest migrates away, so its balloon must not move.
+    Migration,
+    /// The guest needs more than the smaller size that waits for its power cycle.
+    PendingSmallerMemory,
+    /// The guest dies without a rise: its programs do not fit into the size that it was given.
+    TooSmallAtRest,
+    /// The node is at its reserve, and another guest has more than its configured size.
+    GrownNeighbour,
+    /// The node is at its reserve, so it has nothing to return.
+    NodeAtReserve,
+    /// The guest is a container below its configured size.
+    ReducedContainer,
+    /// A rise above 200 MiB a second.
+    FastRise,
+    /// A rise above 50 MiB a second.
+    ModerateRise,
+    /// A slow rise during a backup of the guest, or while the agent cannot use `qm`.
+    SlowRiseInTrouble,
+    SlowRise,
+}
+
+impl Kind {
+    /// Whether a guest has lost a process, or has not started.
+    pub fn is_loss(self) -> bool {
+        matches!(
+            self,
+            Self::HostKill(_) | Self::GuestKill(_) | Self::StartRefused
+        )
+    }
+
+    pub fn is_host_kill(self) -> bool {
+        matches!(self, Self::HostKill(_))
+    }
+
+    pub fn is_guest_kill(self) -> bool {
+        matches!(self, Self::GuestKill(_))
+    }
+}

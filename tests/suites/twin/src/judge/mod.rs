@@ -1,0 +1,299 @@
+//! The properties of the agent. The judge sees the truth of the world, runs to the end of the day, and excuses nothing.
+//!
+//! 1. No guest loses a process or fails to start. Each loss counts, and has a `cause`.
+//! 2. No day is worse than without the agent. Where the configured sizes fit, no single loss is new.
+//! 3. Under constant load, no guest shrinks and grows again. No guest grows beyond its configured size without a need.
+//! 4. No command commits more memory than the node has.
+//! 5. `make-room` frees the memory for a start, as far as managed VMs have it idle.
+//! 6. After `release` and `prepare --undo`, every file and every running guest is as the admin configured it.
+
+mod cause;
+mod kind;
+mod restored;
+
+use std::collections::BTreeMap;
+
+use vm_autoscale_model::{ChangeResult, Resource};
+
+use crate::day::{Command, Day, END, Event, OWN_USE, QEMU, Trouble, What};
+use crate::generate::RESERVE;
+use crate::world::{Harm, Victim, Vm, World};
+pub use kind::{GuestCause, HostCause, Kind};
+pub use restored::differences;
+
+/// The load counts as constant from this many seconds after the last event or change of a need.
+const SETTLED: u32 = 60;
+/// The seconds for which `make-room` promises to hold the memory.
+const ROOM_IS_HELD: u32 = 300;
+
+/// The troubles in which the agent can return memory, but cannot reclaim any in time.
+const HINDRANCES: [Trouble; 5] = [
+    Trouble::NoQuorum,
+    Trouble::HaFreeze,
+    Trouble::SlowQm,
+    Trouble::FailingQm,
+    Trouble::Overload,
+];
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Failure {
+    pub at: u32,
+    pub kind: Kind,
+    pub what: String,
+}
+
+/// A loss, in the form in which both runs of a day can have the same one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Loss {
+    ByHost(u32),
+    Inside(u32, Victim),
+    Start(u32),
+}
+
+/// The result of one run of a day.
+#[derive(Debug, Default, PartialEq)]
+pub struct Findings {
+    pub failures: Vec<Failure>,
+    /// Each loss, with its index in `failures`.
+    losses: Vec<(Loss, usize)>,
+    /// The rises that began, and those among them that needed memory which the agent had reclaimed.
+    pub rises: u32,
+    pub rises_into_reclaimed: u32,
+    /// The agent's changes and commands, each with its second.
+    pub log: Vec<(u32, String)>,
+    pub ticks: usize,
+}
+
+impl Findings {
+    pub fn count(&self, is_counted: impl Fn(Kind) -> bool) -> usize {
+        self.failures
+            .iter()
+            .filter(|failure| is_counted(failure.kind))
+            .count()
+    }
+
+    pub fn has_loss(&self) -> bool {
+        !self.losses.is_empty()
+    }
+
+    /// The host kills and all losses, for comparing two runs.
+    pub fn damage(&self) -> (usize, usize) {
+        (self.count(Kind::is_host_kill), self.losses.len())
+    }
+
+    /// Adds the failures that show only beside the run of `day` `without` the agent.
+    pub(crate) fn compare(&mut self, without: &Self, day: &Day) {
+        let mut known = Vec::from_iter(without.losses.iter().map(|(loss, _)| *loss));
+        for (loss, index) in self.losses.iter().filter(|_| day.sizes_fit) {
+            match known.iter().position(|known| known == loss) {
+                Some(position) => {
+                    known.swap_remove(position);
+                }
+                None => self.failures.push(Failure {
+                    kind: Kind::LossOnlyWithAgent,
+                    ..self.failures[*index].clone()
+                }),
+            }
+        }
+        let (with, without) = (self.damage(), without.damage());
+        if let Some((_, last)) = self.losses.last().filter(|_| with > without) {
+            self.failures.push(Failure {
+                at: self.failures[*last].at,
+                kind: Kind::WorseDay,
+                what: format!(
+                    "host kills and all losses are {with:?}, and {without:?} without the agent"
+                ),
+            });
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Judge {
+    has_agent: bool,
+    pub(crate) findings: Findings,
+    /// The last seconds in which the agent was stopped, paused, or had one of the [`HINDRANCES`].
+    stopped: Option<u32>,
+    paused: Option<u32>,
+    hindered: Option<u32>,
+    /// The last second in which a command committed memory.
+    committed: Option<u32>,
+    /// The second of the last `make-room` for each guest, and of its last shrink.
+    made_room: BTreeMap<u32, u32>,
+    shrunk: BTreeMap<u32, u32>,
+}
+
+impl Judge {
+    pub(crate) fn new(has_agent: bool) -> Self {
+        Self {
+            has_agent,
+            ..Self::default()
+        }
+    }
+
+    fn fail(&mut self, world: &World<'_>, kind: Kind, what: String) {
+        let at = world.now;
+        self.findings.failures.push(Failure { at, kind, what });
+    }
+
+    /// Judges this second with its `events`, and runs the OOM killer of the host.
+    pub(crate) fn watch(&mut self, world: &mut World<'_>, events: &[Event]) {
+        let now = world.now;
+        let is_hindered = HINDRANCES.iter().any(|trouble| world.has(*trouble));
+        self.stopped = world
+            .has(Trouble::AgentDown)
+            .then_some(now)
+            .or(self.stopped);
+        self.paused = world.has(Trouble::Pause).then_some(now).or(self.paused);
+        self.hindered = is_hindered.then_some(now).or(self.hindered);
+        for event in events {
+            match event.what {
+                _ if !self.has_agent => {}
+                What::Rise { vm, mib, .. } => self.count_rise(world, world.vm(vm), mib),
+                What::Command {
+                    vm,
+                    command: Command::MakeRoom,
+                } => {
+                    self.made_room.insert(vm, now);
+                }
+                What::Start { vm } => self.check_made_room(world, world.vm(vm)),
+                _ => {}
+            }
+        }
+
+        for (id, harm) in std::mem::take(&mut world.harms) {
+            let vm = world.vm(id);
+            match harm {
+                Harm::StartRefused => {
+                    let what = format!("VM {id} does not start with {:?}", vm.text);
+                    self.lose(world, Loss::Start(id), Kind::StartRefused, what);
+                }
+                Harm::KilledInside { victim, need, has } => {
+                    let kind = Kind::GuestKill(self.guest_cause(world, vm, victim, need));
+                    let available = world.available();
+                    let what = format!(
+                        "guest {id} needs {need} MiB, has {has} and loses {victim:?}; the node has {available} available"
+                    );
+                    self.lose(world, Loss::Inside(id, victim), kind, what);
+                }
+            }
+        }
+        while world.available() < 0 {
+            let kind = Kind::HostKill(self.host_cause(world));
+            let id = world.kill_largest();
+            self.lose(
+                world,
+                Loss::ByHost(id),
+                kind,
+                format!("the host kills guest {id}"),
+            );
+        }
+    }
+
+    fn lose(&mut self, world: &World<'_>, loss: Loss, kind: Kind, what: String) {
+        self.findings
+            .losses
+            .push((loss, self.findings.failures.len()));
+        self.fail(world, kind, what);
+    }
+
+    /// Counts a rise by `mib`, if it has begun in this second.
+    fn count_rise(&mut self, world: &World<'_>, vm: &Vm<'_>, mib: i64) {
+        let rise = vm.programs().and_then(|programs| programs.rise);
+        let Some(has) = vm
+            .usable()
+            .filter(|_| rise.is_some_and(|rise| rise.at == world.now))
+        else {
+            return;
+        };
+        let is_reclaimed = vm.is_managed() && !vm.config.is_auto_ballooned();
+        let needs = (vm.need() + mib).min(vm.configured_size - 1);
+        self.findings.rises += 1;
+        self.findings.rises_into_reclaimed += u32::from(is_reclaimed && has < needs);
+    }
+
+    /// Judges the free memory for a VM that has started in this second, if `make-room` has worked for it undisturbed.
+    fn check_made_room(&mut self, world: &World<'_>, vm: &Vm<'_>) {
+        let (id, disturbed) = (
+            vm.guest.id,
+            self.stopped.max(self.paused).max(self.hindered),
+        );
+        let is_held = |at: &u32| world.now - at < ROOM_IS_HELD && disturbed < Some(*at);
+        let qemu = vm.qemu.as_ref().filter(|qemu| qemu.started == world.now);
+        let Some(qemu) = qemu.filter(|_| self.made_room.get(&id).is_some_and(is_held)) else {
+            return;
+        };
+        let idle = |other: &Vm<'_>| {
+            let keeps = (other.need() * 5 / 4 + 1024).max(other.configured_size / 2);
+            let gives = other.is_here() && other.is_managed() && other.config.lock.is_none();
+            if gives {
+                (other.resident() - QEMU - keeps).max(0)
+            } else {
+                0
+            }
+        };
+        let idle: i64 = world.vms.iter().map(idle).sum();
+        let lacks = qemu.memory - world.available();
+        if lacks > 0 && idle > lacks + RESERVE {
+            let what =
+                format!("VM {id} lacks {lacks} MiB at its start, and managed VMs have {idle} idle");
+            self.fail(world, Kind::MakeRoomInVain, what);
+        }
+    }
+
+    /// Judges the commands that `run` carries out.
+    pub(crate) fn watch_commands<'a>(
+        &mut self,
+        world: &mut World<'a>,
+        run: impl FnOnce(&mut World<'a>),
+    ) {
+        let before = Vec::from_iter(world.vms.iter().map(Vm::committed));
+        run(world);
+        let all: i64 = world.vms.iter().map(Vm::committed).sum();
+        let has = world.day.memory - OWN_USE;
+        for (vm, before) in world.vms.iter().zip(before) {
+            // The agent's balloon can be one MiB below its target.
+            let (id, more) = (vm.guest.id, vm.committed() - before);
+            if more <= 1 {
+                continue;
+            }
+            self.committed = Some(world.now);
+            if all > has {
+                let what = format!("guest {id} gets {more} MiB, so {all} of {has} are committed");
+                self.fail(world, Kind::CommandOvercommits, what);
+            }
+        }
+    }
+
+    /// Judges a change of the agent.
+    pub(crate) fn record_change(&mut self, world: &World<'_>, done: &ChangeResult) {
+        let (change, now) = (&done.change, world.now);
+        let id = change.vm.get();
+        if change.lever.resource() != Resource::Memory || !done.outcome.moved() {
+            return;
+        }
+        if !change.grows() {
+            self.shrunk.insert(id, now);
+            return;
+        }
+        let is_rise = |event: &Event| matches!(event.what, What::Rise { vm, .. } if vm == id);
+        let size = world.largest_size(world.vm(id)) as f64;
+        let is_constant = |at: &u32| *at > world.stirred + SETTLED && now < END;
+        if let Some(at) = self.shrunk.remove(&id).filter(is_constant) {
+            let after = now - at;
+            let kind = if after <= 20 {
+                Kind::OwnShrink
+            } else {
+                Kind::ShrinksAndGrows
+            };
+            let what = format!(
+                "guest {id} grew {after} s after a shrink: {change}: {}",
+                change.reason
+            );
+            self.fail(world, kind, what);
+        } else if change.to.value() > size && !world.past().any(is_rise) {
+            let what = format!("guest {id}: {change}: {}", change.reason);
+            self.fail(world, Kind::GrowsWithoutNeed, what);
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Judges the guests after the last `release` and `prepare --undo`.
+
+use std::collections::BTreeSet;
+
+use super::{Judge, Kind};
+use crate::world::{Vm, World, with_pending_applied};
+
+impl Judge {
+    /// Only on an overcommitted node may the releases of the `waiting` guests still wait for memory.
+    pub(crate) fn check_waiting(&mut self, world: &World<'_>, waiting: &[u32]) {
+        // A guest that keeps too much is judged itself.
+        if world.day.sizes_fit && !world.vms.iter().any(|vm| keeps_more(world, vm)) {
+            for id in waiting {
+                self.fail(
+                    world,
+                    Kind::ReleaseWaits,
+                    format!("guest {id} is not released"),
+                );
+            }
+        }
+    }
+
+    /// Compares each guest with what the admin has configured. The `waiting` guests are stopped.
+    pub(crate) fn check_restored(&mut self, world: &World<'_>, waiting: &[u32]) {
+        for vm in world.vms.iter().filter(|vm| vm.is_here()) {
+            let (id, guest) = (vm.guest.id, vm.guest);
+            if waiting.contains(&id) {
+                self.fail(
+                    world,
+                    Kind::ReleaseNeverEnds,
+                    format!("guest {id} is not released"),
+                );
+                continue;
+            }
+            let differences = differences(&vm.configured.text(), &vm.text);
+            if !differences.is_empty() {
+                self.fail(
+                    world,
+                    Kind::FileNotRestored,
+                    format!("guest {id}: {differences}"),
+                );
+            }
+            let Some(has) = given(vm) else { continue };
+            let qemu = vm.qemu.as_ref();
+            let vcpus = qemu.map_or(guest.cores, |qemu| qemu.vcpus);
+            let is_ballooned = guest.balloon.is_some() && vm.config.is_auto_ballooned();
+            // The agent's balloon can be one MiB below its target.
+            let is_small = has + 1 < vm.configured_size.min(vm.next_size()) && !is_ballooned;
+            let kind = match keeps_more(world, vm) {
+                true if vm.lost_shares_unmanaged => Kind::UnmanagedKeepsCeiling,
+                true if qemu.is_some_and(|qemu| qemu.actual > qemu.target) => {
+                    Kind::KeepsDeflatedMemory
+                }
+                true => Kind::GuestKeepsMore,
+                false if is_small || vcpus < guest.cores => Kind::GuestNotRestored,
+                false => continue,
+            };
+            let what = format!(
+                "guest {id} keeps {has} MiB and {vcpus} vCPUs with {:?}",
+                vm.text
+            );
+            self.fail(world, kind, what);
+        }
+    }
+}
+
+/// The size of the balloon or the limit of a running guest.
+fn given(vm: &Vm<'_>) -> Option<i64> {
+    vm.qemu.as_ref().map(|qemu| qemu.actual).or(vm.usable())
+}
+
+/// Whether the guest has more than it was ever configured with.
+fn keeps_more(world: &World<'_>, vm: &Vm<'_>) -> bool {
+    let size = world.largest_size(vm);
+    given(vm).is_some_and(|has| has > size + 1)
+}
+
+/// The lines in which the file `is` differs from the `configured` one at the next start, apart from the tag by which the guest opts
+/// in; empty if there is none.
+pub fn differences(configured: &str, is: &str) -> String {
+    let lines = |text: &str| {
+        let text = with_pending_applied(text);
+        let lines = text
+            .lines()
+            .filter(|line| !line.starts_with("tags:") && !line.is_empty());
+        BTreeSet::from_iter(lines.map(str::to_owned))
+    };
+    let (configured, is) = (lines(configured), lines(is));
+    match configured == is {
+        true => String::new(),
+        false => format!(
+            "the file has {:?} in place of {:?}",
+            &is - &configured,
+            &configured - &is
+        ),
+    }
+}

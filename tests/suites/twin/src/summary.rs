@@ -1,0 +1,116 @@
+//! Adds the findings of many days up to a table, with one column for each group of days.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use crate::Run;
+use crate::judge::{Findings, Kind};
+
+/// The groups of days, each with its heading.
+#[derive(Debug)]
+pub struct Summary<'a>(pub Vec<(&'a str, Vec<&'a Run>)>);
+
+impl Summary<'_> {
+    fn row(
+        &self,
+        f: &mut fmt::Formatter<'_>,
+        name: &str,
+        cell: impl Fn(&[&Run]) -> String,
+    ) -> fmt::Result {
+        write!(f, "{name:<38}")?;
+        self.0
+            .iter()
+            .try_for_each(|(_, runs)| write!(f, "{:>14}", cell(runs)))?;
+        writeln!(f)
+    }
+
+    /// A row with the sum of `count` with the agent, and in brackets without it.
+    fn both(
+        &self,
+        f: &mut fmt::Formatter<'_>,
+        name: &str,
+        count: impl Fn(&Findings) -> usize,
+    ) -> fmt::Result {
+        self.row(f, name, |runs| {
+            let with_agent: usize = runs.iter().map(|run| count(&run.with_agent)).sum();
+            let without: usize = runs.iter().map(|run| count(&run.without)).sum();
+            format!("{with_agent} ({without})")
+        })
+    }
+
+    fn sum(
+        &self,
+        f: &mut fmt::Formatter<'_>,
+        name: &str,
+        count: impl Fn(&Run) -> usize,
+    ) -> fmt::Result {
+        self.row(f, name, |runs| {
+            runs.iter().map(|run| count(run)).sum::<usize>().to_string()
+        })
+    }
+
+    /// The kinds that any run has.
+    fn kinds(&self) -> BTreeSet<Kind> {
+        let runs = self.0.iter().flat_map(|(_, runs)| runs);
+        let failures =
+            runs.flat_map(|run| run.with_agent.failures.iter().chain(&run.without.failures));
+        failures.map(|failure| failure.kind).collect()
+    }
+}
+
+impl fmt::Display for Summary<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:<38}", "with the agent (without it)")?;
+        self.0
+            .iter()
+            .try_for_each(|(heading, _)| write!(f, "{heading:>14}"))?;
+        writeln!(f)?;
+        self.sum(f, "days", |_| 1)?;
+        self.both(f, "  with a loss", |findings| findings.has_loss().into())?;
+        self.both(f, "  with a host kill", |findings| {
+            (findings.count(Kind::is_host_kill) > 0).into()
+        })?;
+        self.sum(f, "  worse than without the agent", |run| {
+            (run.with_agent.damage() > run.without.damage()).into()
+        })?;
+        self.sum(f, "  better than without the agent", |run| {
+            (run.with_agent.damage() < run.without.damage()).into()
+        })?;
+
+        let kinds = self.kinds();
+        let kills = [
+            ("host kills", Kind::is_host_kill as fn(Kind) -> bool),
+            ("guest kills", Kind::is_guest_kill),
+        ];
+        for (name, is_kill) in kills {
+            self.both(f, name, |findings| findings.count(is_kill))?;
+            for kind in kinds.iter().filter(|kind| is_kill(**kind)) {
+                let cause = match kind {
+                    Kind::HostKill(cause) => format!("  {cause:?}"),
+                    Kind::GuestKill(cause) => format!("  {cause:?}"),
+                    _ => continue,
+                };
+                self.both(f, &cause, |findings| findings.count(|other| other == *kind))?;
+            }
+        }
+        let has_row =
+            |kind: Kind| kind.is_host_kill() || kind.is_guest_kill() || kind == Kind::WorseDay;
+        for kind in kinds.iter().filter(|kind| !has_row(**kind)) {
+            let count = |findings: &Findings| findings.count(|other| other == *kind);
+            match kind.is_loss() {
+                true => self.both(f, &format!("{kind:?}"), count)?,
+                false => self.sum(f, &format!("{kind:?}"), |run| count(&run.with_agent))?,
+            }
+        }
+        self.row(f, "rises that need reclaimed memory back", |runs| {
+            let all: u32 = runs.iter().map(|run| run.with_agent.rises).sum();
+            let some: u32 = runs
+                .iter()
+                .map(|run| run.with_agent.rises_into_reclaimed)
+                .sum();
+            format!("{some} of {all}")
+        })?;
+        self.sum(f, "changes and commands", |run| run.with_agent.log.len())?;
+        self.sum(f, "ticks", |run| run.with_agent.ticks)
+    }
+}
