@@ -5,6 +5,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
+use vm_autoscale_cluster::weekly::Sender;
+use vm_autoscale_cluster::{AgentReport, Mounted};
+use vm_autoscale_history::Reader;
+use vm_autoscale_model::weekly::{NodeWeek, WEEK};
+use vm_autoscale_model::{Moment, Stored};
 
 use crate::support::scenario::{ContainerSpec, VmSpec};
 use crate::support::{Node, Run, Vm, eventually};
@@ -279,6 +284,36 @@ fn all_that_a_release_stored_opens() {
         }
         assert!(daemon.stop().success());
     }
+}
+
+#[test]
+fn the_signs_the_failover_figures_and_the_weekly_files_of_0_3_0_open() {
+    let mut releases = releases().into_iter();
+    let release = releases
+        .find(|release| release.ends_with("4b68b722"))
+        .unwrap();
+    let root = tempfile::tempdir().unwrap();
+    copy(&release.join("node"), root.path());
+    let shared = root.path().join(SHARED);
+
+    let stored = read(shared.join("nodes/pve1.json"));
+    let offer = json!(AgentReport::decode(&stored).unwrap().offer);
+    assert!(contains(&offer, &parse(&stored)["offer"]), "{offer}");
+    let stored = read(shared.join("weekly/pve1.json"));
+    let week = NodeWeek::decode(&stored).unwrap().encode().unwrap();
+    assert!(contains(&parse(&week), &parse(&stored)), "{week}");
+
+    // With a damaged mark, the schedule would begin again, and nothing would be due.
+    let node = upgraded(&release);
+    let files = Mounted::new(vm_autoscale_host::paths::Layout::new(node.root()));
+    let mark = parse(&read(shared.join("weekly.json")))["after"].clone();
+    let next = serde_json::from_value::<Moment>(mark).unwrap() + WEEK;
+    assert_eq!(Sender::default().is_due(&files, next, next), Ok(true));
+
+    let history = Reader::open(&root.path().join(DATA).join("history.db")).unwrap();
+    let vm = "101".parse().unwrap();
+    let [cpu, memory] = history.signs(vm, Moment::default(), next).unwrap();
+    assert_eq!((cpu.len(), memory.len()), (1, 2));
 }
 
 /// Makes each key of `schema` optional, because a release lacks the keys that were added later.
