@@ -272,7 +272,7 @@ impl Command {
             Self::Pause(args) => Some(&mut args.offline),
             Self::Resume(args) => Some(&mut args.offline),
             Self::Prepare(args) if args.writes() => Some(&mut args.offline),
-            Self::Rightsize(args) if args.writes() => Some(&mut args.offline),
+            Self::Rightsize(args) => Some(&mut args.offline),
             Self::Release(args) if !args.selection.all && !args.cancel => Some(&mut args.offline),
             _ => None,
         }

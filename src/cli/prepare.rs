@@ -100,16 +100,15 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
 fn prepare(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<Prepared, Failure> {
     let order = PrepareOrder {
         vm: guest.id,
-        undo: args.undo,
         deflate_on_oom: args.deflate_on_oom,
         only_needed: args.selection.single().is_none() && !args.undo,
         limits: Default::default(),
     };
     match args.writes() {
-        true if args.offline => Ok(block_on(offline::prepare(layout, order))??),
+        true if args.offline => Ok(block_on(offline::prepare(layout, order, args.undo))??),
         true => {
             let path = format!("guests/{}/{}/prepare", guest.kind.key(), guest.id);
-            let fields = json!({ "undo": order.undo, "deflate_on_oom": order.deflate_on_oom, "only_needed": order.only_needed });
+            let fields = json!({ "undo": args.undo, "deflate_on_oom": order.deflate_on_oom, "only_needed": order.only_needed });
             agent::send_command(layout, Method::POST, &path, fields)
         }
         // Showing the settings needs no agent.

@@ -146,8 +146,9 @@ fn set_advised(
     };
     let mut set = match (cpu, memory) {
         (None, None) => SizesSet::unchanged(guest.id, guest.kind),
-        _ if args.yes && !args.offline => {
-            let fields = json!({ "cpu": cpu, "memory": memory });
+        // Only the daemon knows all memory that is committed, so it also makes the preview.
+        _ if !args.offline => {
+            let fields = json!({ "cpu": cpu, "memory": memory, "dry_run": !args.yes });
             agent::send_command(layout, Method::POST, &path(guest), fields)?
         }
         _ => here(layout, guest.id, command(!args.yes))?,

@@ -2,13 +2,13 @@
 //! `select.vms` needs no tag: it only loses its mark.
 
 use super::release::requests::note_managed;
-use super::release::without_opt_in;
 use super::{Context, Daemon, PrepareOrder, admin_limits, prepare, queue, records, tag_rights};
 use vm_autoscale_api::{Answer, ApiProblem, CallerRights, Managed, ProblemCode, Request};
 use vm_autoscale_cluster::released_path;
-use vm_autoscale_cluster::restore::Step;
+use vm_autoscale_cluster::restore::SetCommand;
 use vm_autoscale_model::present::detail::ALREADY_MANAGED;
 use vm_autoscale_model::{AdminLimits, Candidate, OutcomeCause, Selection, Settings, VmId};
+use vm_autoscale_plans::without_opt_in;
 use vm_autoscale_pve::Datacenter;
 
 /// The work of one `manage`.
@@ -72,27 +72,19 @@ async fn add_reach(
     order: &ManageOrder,
     mut managed: Managed,
 ) -> Result<Managed, ApiProblem> {
-    let Context {
-        layout,
-        node,
-        settings,
-        executor,
-    } = context;
     let needed = PrepareOrder {
         vm: order.vm,
-        undo: false,
         deflate_on_oom: false,
         only_needed: true,
         limits: order.limits,
     };
-    let executor = (order.prepare && !order.dry_run).then_some(executor);
-    match prepare::prepare(executor, layout, node, settings, needed).await {
+    match prepare::prepare(context, needed, !order.prepare || order.dry_run).await {
         Ok(prepared) => {
             managed.reach = prepared.reach.clone();
             managed.preparation = order.prepare.then_some(prepared);
         }
-        Err(why) if order.dry_run => return Err(ApiProblem::new(ProblemCode::Failed, why)),
-        Err(why) if order.prepare => {
+        Err(problem) if order.dry_run => return Err(problem),
+        Err(ApiProblem { message: why, .. }) if order.prepare => {
             let why = format!("the guest is managed, but not prepared ({why}); repeat the command");
             return Err(ApiProblem::new(ProblemCode::Failed, why));
         }
@@ -204,7 +196,7 @@ async fn manage(
         )),
     })?;
 
-    let step = Step::Set(vec![("tags".to_owned(), tags.join(";"))]);
+    let step = SetCommand::Set(vec![("tags".to_owned(), tags.join(";"))]);
     let command = step.command(config.kind(), vm);
     if order.dry_run {
         return Ok(managed(profile, Some(command)));

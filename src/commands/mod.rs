@@ -1,8 +1,10 @@
 //! The commands that change something: their checks, their work, their answers and their events.
 //!
-//! A command runs in the daemon, which it knows only as a [`Daemon`], or [`offline`]. A new command is one file here.
+//! A command runs in the daemon, which it knows only as a [`Daemon`], or [`offline`]. A new command is one file here;
+//! one that changes configured settings has its plans in `vm_autoscale_plans`, and [`run`] carries them out.
 //! Its variant of [`Command`], its arm in [`start`] and its route register it.
 
+mod account;
 mod activity;
 mod admin_limits;
 mod apply;
@@ -15,11 +17,11 @@ pub(crate) mod offline;
 mod pause;
 mod prepare;
 mod queue;
-mod reach;
 mod records;
 mod release;
 mod repair;
 pub(crate) mod rightsize;
+mod run;
 mod tag_rights;
 mod user_settings;
 mod users;
@@ -36,16 +38,16 @@ use vm_autoscale_model::{
 use vm_autoscale_observe::Observer;
 use vm_autoscale_record::State;
 
+pub(crate) use account::{SharedAccount, account_without_daemon};
 pub(crate) use activity::Activity;
 pub(crate) use apply::change_ended;
 pub(crate) use configure::{Reread, reload};
 pub(crate) use lock::{LockError, NodeLock};
-pub(crate) use prepare::PrepareOrder;
 pub(crate) use queue::{Queue, Step, close, decided, start_waiting};
-pub(crate) use release::room::{Shortfall, shortfall, sizes_in};
 pub(crate) use release::{accept_requests, stored_releases};
 pub(crate) use repair::{record_repayment, repair};
 pub(crate) use users::Users;
+pub(crate) use vm_autoscale_plans::PrepareOrder;
 
 /// Starts the command of `request`. No command waits here: work that can block runs in a task of the [`Queue`].
 fn start(daemon: &mut dyn Daemon, request: Request) {
@@ -76,19 +78,18 @@ fn start(daemon: &mut dyn Daemon, request: Request) {
         }
         Command::Prepare {
             vmid: vm,
-            dry_run,
             undo,
             deflate_on_oom,
             only_needed,
+            ..
         } => {
             let order = PrepareOrder {
                 vm,
-                undo,
                 deflate_on_oom,
                 only_needed,
                 limits: Default::default(),
             };
-            prepare::start(daemon, request, order, dry_run)
+            prepare::start(daemon, request, order, undo)
         }
         Command::Release { vmid, .. } | Command::CancelRelease { vmid } => {
             release::start(daemon, request, vmid)
@@ -109,6 +110,8 @@ pub(crate) struct Context {
     pub(crate) node: NodeName,
     pub(crate) settings: Arc<Settings>,
     pub(crate) executor: Executor,
+    /// The daemon's account of the node's memory; `None` without the daemon.
+    pub(crate) account: Option<Arc<SharedAccount>>,
 }
 
 /// What commands need from the running daemon. No method blocks.

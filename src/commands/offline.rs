@@ -7,8 +7,8 @@ use std::sync::Arc;
 use tokio::time::timeout;
 
 use super::records::{command_event, command_record};
-use super::release::room::{Promises, Room, Sizes};
 use super::release::{Place, StoredRelease, attempt, requests};
+use super::run::problem;
 use super::{Context, LockError, NodeLock, PrepareOrder, pause, prepare};
 use vm_autoscale_act::Executor;
 use vm_autoscale_api::{
@@ -23,10 +23,11 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{NoAnswer, clock, pools};
 use vm_autoscale_model::present::detail;
 use vm_autoscale_model::{
-    Actor, Command, Event, EventKind, GuestKind, Mib, NodeName, PauseScope, ReleaseWarning,
-    Selection, Settings, VmId, VmName, VmRef,
+    Actor, Command, Event, EventKind, GuestKind, NodeName, PauseScope, ReleaseWarning, Selection,
+    Settings, VmId, VmName, VmRef,
 };
 use vm_autoscale_notify as notify;
+use vm_autoscale_plans::Refusal;
 use vm_autoscale_pve::{CommandLimits, Datacenter, Qm, VmConfig, VmList, pmxcfs};
 use vm_autoscale_record::{EventLog, journal};
 
@@ -88,7 +89,7 @@ pub(crate) async fn resume(layout: &Layout, scope: PauseScope) -> Result<Resumed
 
 /// The settings for a release. If the node's own file has faults, returns the settings without this file, and a
 /// warning.
-pub(super) fn settings_for_release(
+pub(crate) fn settings_for_release(
     layout: &Layout,
 ) -> Result<(Settings, Option<ReleaseWarning>), LoadError> {
     if let Ok(loaded) = cluster::read_active_settings::<notify::Settings>(layout) {
@@ -98,14 +99,6 @@ pub(super) fn settings_for_release(
     let rest = cluster::active_settings_with::<notify::Settings>(layout, b"", &file, &shared)?;
     let why = ReleaseWarning::FaultyConfiguration(file);
     Ok((rest.loaded.settings, Some(why)))
-}
-
-/// The memory that a release leaves to the node.
-///
-/// # Errors
-/// The settings cannot be read.
-pub(crate) fn reserve_memory(layout: &Layout) -> Result<Mib, LoadError> {
-    Ok(settings_for_release(layout)?.0.host.reserve_memory)
 }
 
 pub(super) fn context(layout: &Layout, settings: Settings) -> Result<Context, OfflineError> {
@@ -118,6 +111,7 @@ pub(super) fn context(layout: &Layout, settings: Settings) -> Result<Context, Of
         node,
         settings: Arc::new(settings),
         executor,
+        account: None,
     })
 }
 
@@ -189,32 +183,27 @@ async fn restore_or_store(
     guest: &VmRef,
     force: bool,
 ) -> Result<Reply<Released>, String> {
-    if !force
-        && let Room::Lacks(lacks) = Promises::default()
-            .check(context, guest.id, Sizes::new(), Mib::ZERO)
-            .await?
-    {
-        let id = command_id();
-        let request = StoredRelease {
-            id,
-            by: Actor::Root,
-            since: clock::now(),
-            force,
-        };
-        requests::store(&context.layout, guest.id, request).await?;
-        return Ok(Reply::Waiting(Waiting {
-            id,
-            why: detail::release_lacks_memory(lacks),
-            next_try: None,
-            lacks: Some(lacks),
-        }));
-    }
-    restore(context, guest).await.map(Reply::Done)
-}
-
-async fn restore(context: &Context, guest: &VmRef) -> Result<Released, String> {
     let Context { layout, node, .. } = context;
-    let finished = attempt::attempt(context, guest.id, Actor::Root).await?;
+    let finished = match attempt::attempt(context, guest.id, Actor::Root, force).await {
+        Ok(finished) => finished,
+        Err(Refusal::LacksMemory(lacks)) => {
+            let id = command_id();
+            let request = StoredRelease {
+                id,
+                by: Actor::Root,
+                since: clock::now(),
+                force,
+            };
+            requests::store(layout, guest.id, request).await?;
+            return Ok(Reply::Waiting(Waiting {
+                id,
+                why: detail::release_lacks_memory(lacks),
+                next_try: None,
+                lacks: Some(lacks),
+            }));
+        }
+        Err(why) => return Err(problem(guest.id, why).message),
+    };
     if let Some(what) = finished.settings {
         add(
             layout,
@@ -230,7 +219,7 @@ async fn restore(context: &Context, guest: &VmRef) -> Result<Released, String> {
         let late = NoAnswer::Late(limit);
         removed.map_err(|_| format!("the release request cannot be removed: {late}"))??;
     }
-    Ok(finished.released)
+    Ok(Reply::Done(finished.released))
 }
 
 /// Asks the agent of another node to release its guest `vm` of this `kind`.
@@ -316,53 +305,42 @@ pub(crate) async fn show_preparation(
     layout: &Layout,
     order: PrepareOrder,
 ) -> Result<Prepared, OfflineError> {
-    preparation(None, layout, &node(layout)?, order).await
+    let settings = cluster::read_active_settings::<notify::Settings>(layout)?.settings;
+    let prepared = prepare::prepare(&context(layout, settings)?, order, true).await;
+    prepared.map_err(|problem| OfflineError::Failed(problem.message))
 }
 
-/// Makes the settings that [`show_preparation`] shows, or takes them back.
+/// Makes the settings that [`show_preparation`] shows, or takes them back if this `is_undo`.
 ///
 /// # Errors
 /// A daemon runs, the VM is not on this node or cannot be read, or `qm` failed.
 pub(crate) async fn prepare(
     layout: &Layout,
     order: PrepareOrder,
+    is_undo: bool,
 ) -> Result<Prepared, OfflineError> {
     let _lock = NodeLock::take(layout)?;
-    let node = node(layout)?;
-    let qm = Qm::new(layout, CommandLimits::default());
-    let executor = Executor::new(layout.clone(), node.clone(), qm);
-    let about = vm_ref(&executor, order.vm).await;
-    let prepared = match order.undo {
-        true => prepare::undo(&executor, (layout, &node), order.vm, true)
-            .await
-            .map_err(|problem| OfflineError::Failed(problem.message)),
-        false => preparation(Some(&executor), layout, &node, order).await,
+    // The undo also works with a faulty configuration.
+    let settings = match is_undo {
+        true => Settings::default(),
+        false => cluster::read_active_settings::<notify::Settings>(layout)?.settings,
     };
-    let answer = match &prepared {
-        Ok(prepared) => Ok(Answer::Prepared(prepared.clone().into())),
-        Err(why) => Err(ApiProblem::new(ProblemCode::Failed, why.to_string())),
+    let context = context(layout, settings)?;
+    let about = vm_ref(&context.executor, order.vm).await;
+    let prepared = match is_undo {
+        true => prepare::undo(&context, order.vm, true).await,
+        false => prepare::prepare(&context, order, false).await,
     };
+    let answer = (prepared.clone()).map(|prepared| Answer::Prepared(prepared.into()));
     let order = Command::Prepare {
         vmid: order.vm,
         dry_run: false,
-        undo: order.undo,
+        undo: is_undo,
         deflate_on_oom: order.deflate_on_oom,
         only_needed: order.only_needed,
     };
-    record(layout, &node, Some(about), order, &answer);
-    prepared
-}
-
-async fn preparation(
-    executor: Option<&Executor>,
-    layout: &Layout,
-    node: &NodeName,
-    order: PrepareOrder,
-) -> Result<Prepared, OfflineError> {
-    let settings = cluster::read_active_settings::<notify::Settings>(layout)?.settings;
-    prepare::prepare(executor, layout, node, &settings, order)
-        .await
-        .map_err(OfflineError::Failed)
+    record(layout, &context.node, Some(about), order, &answer);
+    prepared.map_err(|problem| OfflineError::Failed(problem.message))
 }
 
 fn node(layout: &Layout) -> Result<NodeName, OfflineError> {

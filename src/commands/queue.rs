@@ -1,14 +1,14 @@
 //! The unfinished commands: those that wait, those whose task runs, and those whose answer waits for a decision.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
+use super::account::SharedAccount;
 use super::apply::Applying;
-use super::make_room::RoomRequests;
 use super::next_start::{self, NextStarts};
-use super::release::room::Promises;
 use super::repair::Repairs;
 use super::{Daemon, records, release};
 use vm_autoscale_api::{Answer, ApiProblem, ProblemCode, Request};
@@ -51,8 +51,7 @@ pub(crate) struct Queue {
     latest_start: Instant,
     pub(super) applying: Applying,
     pub(super) repairs: Repairs,
-    pub(crate) room_requests: RoomRequests,
-    pub(super) promises: Promises,
+    pub(crate) account: Arc<SharedAccount>,
     pub(super) next_starts: NextStarts,
 }
 
@@ -69,8 +68,7 @@ impl Default for Queue {
             latest_start: Instant::now(),
             applying: Applying::default(),
             repairs: Repairs::default(),
-            room_requests: RoomRequests::default(),
-            promises: Promises::default(),
+            account: Arc::default(),
             next_starts: NextStarts::default(),
         }
     }
@@ -97,7 +95,7 @@ impl Queue {
 
     /// Whether the next tick must not wait for the check interval.
     pub(crate) fn awaits_decision(&self) -> bool {
-        self.needs_decision || !self.held.is_empty()
+        self.needs_decision || !self.held.is_empty() || self.account.is_wanted()
     }
 
     /// The start of the latest task, if any task is running.
@@ -224,6 +222,7 @@ pub(crate) fn start_waiting(daemon: &mut dyn Daemon) {
 pub(crate) fn close(daemon: &mut dyn Daemon) {
     let queue = daemon.queue();
     queue.is_closed = true;
+    queue.account.close();
     for held in queue.held.drain(..) {
         answer(held.reply, Ok(held.answer));
     }

@@ -1,27 +1,25 @@
-//! `release`: restores the owner's settings of a guest, and stops managing it.
+//! `release`: restores the configured settings of a guest, and stops managing it.
 //!
-//! [`machine`] decides what happens next, [`room`] checks the node's memory, [`attempt`] changes the guest, and [`requests`]
-//! keeps the request. This file connects them to the daemon,
-//! which repeats a release until it succeeds or is cancelled, also after a restart.
+//! [`machine`] decides when an [`attempt`] is made, and [`requests`] keeps the request. This file connects them to the
+//! daemon, which repeats a release until it succeeds or is cancelled, also after a restart.
 
 pub(super) mod attempt;
 mod machine;
 pub(super) mod requests;
-pub(super) mod room;
 
 use tokio::time::Instant;
 
 use super::queue::{self, Reply};
+use super::run::problem;
 use super::{Context, Daemon, records, tag_rights};
 use machine::{Attempt, AttemptEnd, Effect, Input, Obstacle, Sender, Situation};
-use room::{Promises, Room, Sizes};
 use vm_autoscale_api::{Answer, ApiProblem, CallerRights, ProblemCode, Request};
 use vm_autoscale_cluster::ReleaseRequest;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{Command, EventKind, Mib, VmId};
+use vm_autoscale_model::{Command, EventKind, VmId};
+use vm_autoscale_plans::Refusal;
 
-pub(super) use attempt::without_opt_in;
 pub(super) use machine::{Place, Releases, StoredRelease};
 pub(crate) use requests::stored_releases;
 
@@ -114,12 +112,7 @@ fn step(daemon: &mut dyn Daemon, vm: VmId, input: Input<Reply>) {
     for effect in effects {
         match effect {
             Effect::Attempt(attempt) => {
-                let room = (
-                    daemon.queue().promises.clone(),
-                    room::sizes_in(daemon.state()),
-                    daemon.queue().room_requests.total(),
-                );
-                let work = run_attempt(daemon.context(), at, attempt, room);
+                let work = run_attempt(daemon.context(), at, attempt);
                 queue::spawn(daemon, work, move |daemon, end| {
                     if !matches!(end, Ok(AttemptEnd::NoRoom(_))) {
                         daemon.drop_readings(vm);
@@ -163,7 +156,6 @@ async fn run_attempt(
     context: Context,
     at: Situation,
     attempt: Attempt,
-    (promises, sizes, held): (Promises, Sizes, Mib),
 ) -> Result<AttemptEnd, String> {
     let (layout, vm) = (&context.layout, at.vm);
     if let Some(why) = attempt.obstacle {
@@ -193,16 +185,11 @@ async fn run_attempt(
     // A request of another node moves to the disk.
     requests::store(layout, vm, attempt.request).await?;
     remove_request(layout.clone(), at, Place::Cluster).await;
-    let room = match force {
-        true => None,
-        false => Some(promises.check(&context, vm, sizes, held).await?),
-    };
-    if let Some(Room::Lacks(lacks)) = room {
-        return Ok(AttemptEnd::NoRoom(lacks));
+    match attempt::attempt(&context, vm, by, force).await {
+        Ok(result) => Ok(AttemptEnd::Released(result)),
+        Err(Refusal::LacksMemory(lacks)) => Ok(AttemptEnd::NoRoom(lacks)),
+        Err(why) => Err(problem(vm, why).message),
     }
-    attempt::attempt(&context, vm, by)
-        .await
-        .map(AttemptEnd::Released)
 }
 
 async fn remove_request(layout: Layout, at: Situation, place: Place) {

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use super::release::without_opt_in;
 use vm_autoscale_api::{ApiProblem, CallerRights, ProblemCode};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
 use vm_autoscale_model::{Settings, VmId};
+use vm_autoscale_plans::without_opt_in;
 use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs};
 
 /// The present rules for tags. The copy of the ticks is some seconds old, and empty if the file was never readable.

@@ -25,7 +25,7 @@ use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
     Change, ChangeResult, ClusterFindings, EventKind, Loans, Moment, NodeName, Outcome, Plan,
-    Power, Snapshot, VmId,
+    Snapshot, VmId,
 };
 use vm_autoscale_observe::Readings;
 use vm_autoscale_pve::{CommandLimits, Qm};
@@ -185,20 +185,17 @@ impl Agent {
 
     /// Gathers all inputs into a snapshot, and computes its plan.
     async fn decide(&mut self) -> (Snapshot, Plan) {
+        let began = self.commands.account.begin_decision();
         let mut readings = self.observe().await;
         let findings = self.cluster_round(&readings).await;
         let (settings, samples) = (&self.config.settings, self.records.samples.as_ref());
         self.inputs
             .complete(&mut readings, &self.process.layout, settings, samples);
-        let managed = readings
-            .vms
-            .values()
-            .filter(|vm| vm.power == Power::Running);
-        let others = self.inputs.observer.running_others();
-        let running = (managed.map(|vm| vm.id)).chain(others.map(|(_, guest)| guest.id));
-        readings.added.room_requests = self.commands.room_requests.valid(running);
+        self.commands.account.fill_in(&mut readings);
         let snapshot = readings.assemble(findings);
         let mut plan = self.learning.plan(&snapshot, settings);
+        let account = plan.account.clone().map_err(|why| why.to_string());
+        self.commands.account.publish(began, account);
         if samples.is_some() {
             self.learning.load_daily_peaks(&snapshot, &settings.zone);
         }

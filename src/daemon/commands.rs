@@ -27,6 +27,7 @@ impl Daemon for Agent {
             node: self.process.node.clone(),
             settings: Arc::clone(&self.config.settings),
             executor: self.changes.executor.clone(),
+            account: Some(Arc::clone(&self.commands.account)),
         }
     }
 

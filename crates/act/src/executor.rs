@@ -2,9 +2,8 @@
 //! back.
 
 mod decision;
-mod preparation;
 mod repayment;
-mod resize;
+mod steps;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -20,6 +20,5 @@ mod slots;
 
 pub use executor::{Executor, RecordedRepayment, Report};
 pub use levers::unplug_time;
-pub use restore::RestoreError;
 pub use setter::SetError;
 pub use slots::Slot;

@@ -20,7 +20,7 @@ use crate::guest_lock::{LOCK_TIMEOUT, lock_guest};
 use crate::judge::{CommandResult, QUOTA_TOLERANCE};
 use crate::levers;
 use crate::lxc::Group;
-use vm_autoscale_cluster::restore::Step;
+use vm_autoscale_cluster::restore::SetCommand;
 use vm_autoscale_cluster::{self as cluster, VmFacts, read_config_text};
 use vm_autoscale_host::file::unless_missing;
 use vm_autoscale_model::{
@@ -118,7 +118,7 @@ impl Executor {
     ///
     /// # Errors
     /// The configuration or the shared data cannot be read, or a command failed.
-    pub async fn record_real_cpu(&self, vm: VmId) -> Result<(), String> {
+    pub(super) async fn record_real_cpu(&self, vm: VmId) -> Result<(), String> {
         let Some(VmFacts { baseline, .. }) = self.facts(vm).await? else {
             return Ok(());
         };
@@ -131,7 +131,7 @@ impl Executor {
             && let Some(Amount::Cpu(has)) = self.qemu.read(vm, Lever::Vcpus).await.get()
             && has.floor() + 1 == config.plugged_vcpus()
         {
-            steps.push(Step::for_option(
+            steps.push(SetCommand::for_option(
                 SizeOption::Vcpus,
                 Some(has.floor().into()),
             ));
@@ -144,7 +144,7 @@ impl Executor {
             && let has = has.map(|quota| quota.as_milli().into())
             && baseline.may_have_set(SizeOption::Cpulimit, has)
         {
-            steps.push(Step::for_option(SizeOption::Cpulimit, has));
+            steps.push(SetCommand::for_option(SizeOption::Cpulimit, has));
         }
         for refused in self.run_restore_steps(config.kind(), vm, &steps).await? {
             tracing::warn!(VMID = vm.get(), "{refused}");
@@ -170,7 +170,7 @@ impl Executor {
     }
 
     /// The memory of the VM `vm` in QEMU, with all modules; `None` if QEMU does not answer.
-    pub async fn plugged_memory(&self, vm: VmId) -> Option<Mib> {
+    pub(super) async fn plugged_memory(&self, vm: VmId) -> Option<Mib> {
         let memory = self.qemu.read(vm, Lever::Dimm).await.get()?;
         Some(Mib::from_f64(memory.value()))
     }
@@ -216,7 +216,7 @@ impl Executor {
         value: SizeValue,
     ) -> OutcomeCause {
         const KIND: GuestKind = GuestKind::Qemu;
-        let step = Step::for_option(option, value);
+        let step = SetCommand::for_option(option, value);
         let set = self.setter.set(vm, &step.qm_options()).await;
         let is_active = self.setter.has_options(vm, &step.qm_options()).await == Ok(true);
         match set {
@@ -238,7 +238,7 @@ impl Executor {
         &self,
         vm: VmId,
         before: &VmConfig,
-        step: &Step,
+        step: &SetCommand,
     ) -> Result<(), OutcomeCause> {
         for option in [SizeOption::Vcpus, SizeOption::Memory] {
             if !step.options().contains(&option.name()) || before.is_pending(option.name()) {

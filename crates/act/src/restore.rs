@@ -10,11 +10,8 @@ use crate::executor::Executor;
 use crate::guest::POLL_INTERVAL;
 use crate::judge::CommandResult;
 use crate::lxc::Group;
-use vm_autoscale_cluster::restore::Step;
-use vm_autoscale_cluster::{
-    UnknownLine, VmFacts, is_only_record, mark_released, read_config_text, release_user_settings,
-    restore_command_from_notes, unknown_line,
-};
+use vm_autoscale_cluster::restore::SetCommand;
+use vm_autoscale_cluster::{VmFacts, is_only_record, mark_released, release_user_settings};
 use vm_autoscale_host::clock;
 use vm_autoscale_model::{
     Actor, GuestKind, Mib, OutcomeCause, OwnerSettings, ReleaseWarning, VmId,
@@ -26,7 +23,7 @@ const SETTLE: Duration = Duration::from_secs(5);
 
 /// The reason why steps of a release were not made.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum RestoreError {
+pub(super) enum RestoreError {
     /// A command was not started, or Proxmox VE declined it because of a lock, an edit or the quorum.
     Blocked(OutcomeCause),
     /// Commands failed, with these errors.
@@ -86,11 +83,11 @@ impl Executor {
     ///
     /// # Errors
     /// The steps that failed for another reason, or an edit by an admin since the call. A retry with new steps can help.
-    pub async fn run_restore_steps(
+    pub(super) async fn run_restore_steps(
         &self,
         kind: GuestKind,
         vm: VmId,
-        steps: &[Step],
+        steps: &[SetCommand],
     ) -> Result<Vec<ReleaseWarning>, RestoreError> {
         if steps.is_empty() {
             return Ok(Vec::new());
@@ -176,7 +173,7 @@ impl Executor {
     ///
     /// # Errors
     /// An admin has changed a size, or the shared data cannot be read.
-    pub async fn check_unedited(
+    pub(super) async fn check_unedited(
         &self,
         vm: VmId,
         planned: Option<OwnerSettings>,
@@ -192,7 +189,7 @@ impl Executor {
     }
 
     /// Whether an option of `step` waits for a power cycle.
-    async fn has_pending_option(&self, vm: VmId, step: &Step) -> bool {
+    async fn has_pending_option(&self, vm: VmId, step: &SetCommand) -> bool {
         let config = self.config(vm).await.unwrap_or_default();
         let options = step.options();
         config.pending.iter().any(|p| options.contains(&p.as_str()))
@@ -209,21 +206,20 @@ impl Executor {
         }
     }
 
-    /// The options of `steps` that still wait for a power cycle after a few seconds.
+    /// Those of `options` that still wait for a power cycle after a few seconds.
     ///
     /// # Errors
     /// The settings cannot be read back.
-    pub async fn pending(&self, vm: VmId, steps: &[Step]) -> Result<Vec<String>, OutcomeCause> {
+    pub(super) async fn pending(
+        &self,
+        vm: VmId,
+        options: &[String],
+    ) -> Result<Vec<String>, OutcomeCause> {
         let deadline = Instant::now() + SETTLE;
         loop {
             let config = self.config(vm).await?;
-            let waits = |option: &&&str| config.is_pending(option);
-            let options: Vec<&str> = steps.iter().flat_map(Step::options).collect();
-            let pending: Vec<String> = options
-                .iter()
-                .filter(waits)
-                .map(ToString::to_string)
-                .collect();
+            let pending = options.iter().filter(|option| config.is_pending(option));
+            let pending = Vec::from_iter(pending.cloned());
             if pending.is_empty() || Instant::now() >= deadline {
                 return Ok(pending);
             }
@@ -252,44 +248,10 @@ impl Executor {
         .await
     }
 
-    /// The command that restores the sizes in the notes of `vm`, if these are larger than the present ones. Returns
-    /// `None` for a guest with shared data, because its notes only repeat that data.
-    ///
-    /// # Errors
-    /// The configuration or the shared data cannot be read.
-    pub async fn restore_command_from_notes(
-        &self,
-        vm: VmId,
-    ) -> Result<Option<String>, OutcomeCause> {
-        let (files, node) = (self.files.clone(), self.node.clone());
-        blocking(move || {
-            let text = read_config_text(&files, &node, vm).map_err(OutcomeCause::from_error)?;
-            let facts = VmFacts::read(&files, vm).map_err(OutcomeCause::from_error)?;
-            Ok(match facts {
-                Some(_) => None,
-                None => restore_command_from_notes(vm, &text),
-            })
-        })
-        .await
-    }
-
     /// Forgets the checked configurations of the guests that do not exist.
     pub fn forget_checks(&self, exists: impl Fn(VmId) -> bool) {
         self.setter.forget_checks(&exists);
         self.pct.forget_checks(&exists);
-    }
-
-    /// The line of a later or unknown version in the notes of `vm`, if there is one.
-    ///
-    /// # Errors
-    /// The configuration cannot be read.
-    pub async fn unknown_line(&self, vm: VmId) -> Result<Option<UnknownLine>, OutcomeCause> {
-        let (files, node) = (self.files.clone(), self.node.clone());
-        blocking(move || {
-            let text = read_config_text(&files, &node, vm).map_err(OutcomeCause::from_error)?;
-            Ok(unknown_line(&text))
-        })
-        .await
     }
 
     /// Sets or removes the mark that keeps `vm` released although `select.vms` has the guest.
@@ -310,7 +272,7 @@ impl Executor {
     ///
     /// # Errors
     /// The data could not be removed.
-    pub async fn delete_vm_data(
+    pub(super) async fn delete_vm_data(
         &self,
         kind: GuestKind,
         vm: VmId,

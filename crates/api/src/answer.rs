@@ -6,11 +6,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::access::{AccessError, MINUTE};
-use crate::sizes::{GuestReach, SizesSet};
 use vm_autoscale_history::HistoryError;
 use vm_autoscale_model::{
-    AdminLimits, Allow, ChangeResult, DeflateOnOom, GrowthRange, GuestKind, Hint, Mib, Moment,
-    NodeName, Pause, ReleaseWarning, Setting, Start, TerraformLines, Undone, UserLimits, VmId,
+    AdminLimits, Allow, ChangeResult, GuestKind, GuestReach, Hint, Mib, Moment, NodeName, Pause,
+    Prepared, Released, SizesSet, UserLimits, VmId,
 };
 
 /// The result of a command. The API sends it with status 200, and [`Answer::Waiting`] with 202.
@@ -129,101 +128,6 @@ pub struct Managed {
     /// The limits from `manage` that the guest had before, if the command has limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub earlier_limits: Option<AdminLimits>,
-}
-
-/// The settings with which a VM can get more resources.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
-pub struct Prepared {
-    /// The VM.
-    pub vmid: VmId,
-    /// The settings.
-    pub set: Vec<Setting>,
-    /// The purpose of each setting, in the same order.
-    #[serde(default)]
-    pub reasons: Vec<String>,
-    /// The reasons why further settings are not advised, one sentence each.
-    #[serde(default)]
-    pub not_advised: Vec<String>,
-    /// The effects that are unknown until they are tried, one sentence each.
-    #[serde(default)]
-    pub not_known: Vec<String>,
-    /// The disadvantages of the settings, one sentence each.
-    #[serde(default)]
-    pub costs: Vec<String>,
-    /// What is wrong with the next start of the VM, one sentence each.
-    #[serde(default)]
-    pub warnings: Vec<String>,
-    /// Whether the VM starts without the settings.
-    #[serde(default)]
-    pub start: Start,
-    /// The command line that makes the settings.
-    pub command: Option<String>,
-    /// Whether the agent made the settings.
-    pub done: bool,
-    /// The options that wait for a power cycle.
-    pub pending: Vec<String>,
-    /// Whether the guest is a VM or a container.
-    #[serde(default)]
-    pub kind: GuestKind,
-    /// How far the prepared guest can grow.
-    #[serde(default)]
-    pub growth: GrowthRange,
-    /// The same beside the maximums, and beside what the guest can reach now.
-    #[serde(default)]
-    pub reach: GuestReach,
-    /// The state of `deflate-on-oom`. It is never part of `set` or `command`, since `args` can hold secrets.
-    #[serde(default)]
-    pub deflate_on_oom: DeflateOnOom,
-    /// The lines for Terraform.
-    #[serde(default)]
-    pub terraform: TerraformLines,
-    /// The result of an undo.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub undone: Option<Undone>,
-}
-
-impl Prepared {
-    /// Whether the command has, or had, anything to set.
-    pub fn has_changes(&self) -> bool {
-        !self.set.is_empty() || self.deflate_on_oom == DeflateOnOom::Added
-    }
-}
-
-/// A finished release.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
-pub struct Released {
-    /// The VM.
-    pub vmid: VmId,
-    /// Whether the guest is a VM or a container.
-    #[serde(default)]
-    pub kind: GuestKind,
-    /// The commands that restore the owner's settings, in order.
-    pub commands: Vec<String>,
-    /// The tags that were removed, because each of them opts the guest in.
-    #[serde(default)]
-    pub removed_tags: Vec<String>,
-    /// Whether `select.vms` has the guest. It stays released all the same, until `manage`.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub listed: bool,
-    /// The options that keep the value of `prepare`; `prepare --undo` takes them back.
-    #[serde(default)]
-    pub prepared: Vec<String>,
-    /// The settings that are not restored, or that wait for a power cycle, one sentence each.
-    pub attention: Vec<String>,
-}
-
-impl Released {
-    /// The line that names the removed tags, if there are any.
-    pub fn tags_line(&self) -> Option<String> {
-        let tags = self.removed_tags.join(", ");
-        (!tags.is_empty()).then(|| format!("removed tags: {tags}"))
-    }
-
-    /// Adds the sentences of `warnings` to [`Self::attention`].
-    pub fn warn(&mut self, warnings: impl IntoIterator<Item = ReleaseWarning>) {
-        self.attention
-            .extend(warnings.into_iter().map(|warning| warning.to_string()));
-    }
 }
 
 /// A release that was cancelled.

@@ -20,12 +20,11 @@ mod route;
 mod router;
 mod routes;
 mod server;
-mod sizes;
 mod visible;
 
 pub use answer::{
-    Answer, ApiProblem, Cancelled, Hinted, LimitsSet, Managed, Paused, Prepared, ProblemCode,
-    ReleaseRequested, Released, Reloaded, Resumed, RoomHeld, Waiting,
+    Answer, ApiProblem, Cancelled, Hinted, LimitsSet, Managed, Paused, ProblemCode,
+    ReleaseRequested, Reloaded, Resumed, RoomHeld, Waiting,
 };
 pub use caller::CallerRights;
 pub use client::{Client, ClientError, Reply};
@@ -34,4 +33,4 @@ pub use peers::{FromAllNodes, Missing, PeerRequest, Peers, Pending};
 pub use routes::{MOST_EVENTS, Session, routes};
 pub use server::{ReportFuture, Request, Server, Sources, StateFeed};
 pub use server::{WEB_USER, listen};
-pub use sizes::{GuestReach, LeftOut, Reach, SizesSet};
+pub use vm_autoscale_model::{GuestReach, LeftOut, Prepared, Reach, Released, SizesSet};

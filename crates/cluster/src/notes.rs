@@ -14,7 +14,7 @@ use vm_autoscale_model::{OwnerSettings, SizeOption, SizeValue, VmId};
 use vm_autoscale_pve::{VmConfig, read_notes};
 
 use super::baseline::{Baseline, is_between};
-use super::restore::{Step, command};
+use super::restore::{SetCommand, command};
 pub(super) use placement::with_line;
 pub use rewrite::{Occasion, Rewrite, is_only_record};
 
@@ -210,10 +210,10 @@ pub fn restore_command_from_notes(vm: VmId, text: &str) -> Option<String> {
     let values = owners_values(config.owner_settings(), &read_notes(text)?);
     let larger = values.into_iter().filter(|(_, _, counts)| !counts);
     let step = |(option, value, _): (SizeOption, SizeValue, bool)| match option.text(value) {
-        Some(value) => Step::Set(vec![(option.name().to_owned(), value)]),
-        None => Step::Delete(option.name()),
+        Some(value) => SetCommand::Set(vec![(option.name().to_owned(), value)]),
+        None => SetCommand::Delete(option.name()),
     };
-    let steps: Vec<Step> = larger.map(step).collect();
+    let steps: Vec<SetCommand> = larger.map(step).collect();
     (!steps.is_empty()).then(|| command(config.kind(), vm, &steps))
 }
 

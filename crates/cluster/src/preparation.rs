@@ -1,127 +1,34 @@
-//! The record of what `prepare` and `rightsize` changed in a guest, `/etc/pve/vm-autoscale/prepared/<vmid>.json`.
-//!
-//! The record is written before the VM changes. It outlasts a release, and also an [`undo`], because a snapshot can bring the
-//! preparation back. It never holds `args`, which can hold secrets.
+//! Changes the configured values of a guest for `prepare`, `rightsize` and their undos, and keeps the [`record`] of that.
 
 mod next_start;
+mod record;
 mod resize;
 mod share_base;
 mod undo;
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 use crate::authorization::{Denied, is_verbatim, read_config_text, unlocked_config_with_text};
+use crate::baseline::Baseline;
 use crate::edits::Edit;
 use crate::facts::VmFacts;
-use crate::files::{FilesError, SharedFiles, check_format, config_path};
+use crate::files::{FilesError, SharedFiles, config_path};
 use crate::notes::with_line;
+use record::{PreparedOption, Record, Values, Written};
 use share_base::Sizes;
 use vm_autoscale_host::clock;
 use vm_autoscale_model::{
-    Format, Identity, NodeName, OutcomeCause, OwnerSettings, Resource, Setting, SizeOption, Stored,
-    UserLimits, VmId, VmSettings,
+    Identity, Moment, NodeName, OutcomeCause, OwnerSettings, Setting, SizeOption, UserLimits, VmId,
+    VmSettings,
 };
 use vm_autoscale_pve::advice::deflation;
 use vm_autoscale_pve::config_file::ConfigLines;
 use vm_autoscale_pve::{VmConfig, start_rules};
 
 pub use next_start::{Conflict, NextStart, Repair};
-pub use resize::{Resize, ResizeLimits, ResizePlan, rightsized};
+pub(super) use record::{PREPARED, remove_record};
+pub use resize::{Resize, ResizeLimits, ResizeOutcome, ResizePlan, rightsized};
 pub(super) use undo::overwrite_undo;
-
-/// The directory of the records.
-pub(super) const PREPARED: &str = "vm-autoscale/prepared";
-
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-struct Record {
-    /// Tells the VM from a later one with the same VMID.
-    uuid: Option<String>,
-    uid: Option<String>,
-    options: BTreeMap<String, PreparedOption>,
-    /// Whether `prepare` added `deflate-on-oom` to `args`.
-    deflate_on_oom: bool,
-    /// The creation time of the VM, which its clones have too.
-    #[serde(default)]
-    created: Option<u64>,
-    /// The sizes before the first `prepare`, and the most that the last one allows. `None` in a record of 0.2.0.
-    #[serde(default)]
-    sizes: Option<(Sizes, Sizes)>,
-    #[serde(default)]
-    is_undone: bool,
-    /// The last value of each option that `rightsize`, an undo or a repair has written to the configuration file.
-    #[serde(default)]
-    written: BTreeMap<String, Written>,
-    /// The last `rightsize` of each resource, or its undo. `None` if the guest never had one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    resized: Option<BTreeMap<Resource, resize::Step>>,
-    /// The record that applies once the owner has these values. It stays here if `rightsize` was interrupted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    planned: Option<(Values, Box<Self>)>,
-}
-
-/// A value that was written without `qm`. `None` means that the option is not set.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-struct Written {
-    /// The active value at that time.
-    from: Option<String>,
-    to: Option<String>,
-    /// Whether `to` was pending by order of the owner, and a command of the agent has replaced it.
-    is_overwritten: bool,
-}
-
-/// New values of options; `None` deletes an option.
-type Values = BTreeMap<String, Option<String>>;
-
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-struct PreparedOption {
-    /// The owner's value; `None` if the option was not set.
-    before: Option<String>,
-    /// The values of each `prepare` since then. The last one can have failed.
-    staged: BTreeSet<String>,
-}
-
-impl PreparedOption {
-    fn was_staged(&self, value: Option<&str>) -> bool {
-        value.is_some_and(|value| self.staged.contains(value))
-    }
-}
-
-impl Stored for Record {
-    const FORMAT: Format = Format::Preparation;
-}
-
-fn path(vm: VmId) -> String {
-    format!("{PREPARED}/{vm}.json")
-}
-
-impl Record {
-    fn read(files: &impl SharedFiles, vm: VmId) -> Result<Self, FilesError> {
-        let path = path(vm);
-        let record = files.read(&path)?.map_or(Ok(Self::default()), Self::decode);
-        record.map_err(|why| FilesError::Failed(format!("/etc/pve/{path} cannot be used: {why}")))
-    }
-
-    fn write(&self, files: &impl SharedFiles, vm: VmId) -> Result<(), FilesError> {
-        files.replace(&path(vm), &self.encode()?)
-    }
-
-    /// Whether `written` can have pending values that the owner has ordered.
-    fn has_orders(&self) -> bool {
-        self.is_undone || self.resized.is_some()
-    }
-}
-
-/// Removes the record of `vm`, unless it has an unknown format.
-pub(super) fn remove_record(files: &impl SharedFiles, vm: VmId) -> Result<(), FilesError> {
-    if files.read(&path(vm))?.is_some()
-        && check_format(files, &path(vm), Format::Preparation).is_ok()
-    {
-        files.remove(&path(vm))?;
-    }
-    Ok(())
-}
 
 /// Whether `edit` is a value of `prepare`, of `rightsize`, of an undo or of a repair that has taken effect, and so no edit by hand.
 pub(super) fn is_prepared(files: &impl SharedFiles, vm: VmId, edit: &Edit) -> bool {
@@ -138,21 +45,26 @@ pub(super) fn is_prepared(files: &impl SharedFiles, vm: VmId, edit: &Edit) -> bo
         option.was_staged(edit.option.text(edit.to).as_deref())
             && (value(&option.before) == edit.from || written.is_some())
     };
-    record.options.get(name).is_some_and(is_staged)
+    record.changes.options.get(name).is_some_and(is_staged)
         || written.is_some_and(|it| value(&it.to) == edit.to)
 }
 
-/// A guest's configuration, with the values that its owner has set.
+/// A guest's configuration, with its configured sizes.
 #[derive(Debug)]
 pub struct OwnedConfig {
     node: NodeName,
-    vm: VmId,
+    /// The guest.
+    pub vm: VmId,
+    /// The time of the reading.
+    pub at: Moment,
     /// The text of the file.
     pub text: String,
     /// The present configuration.
     pub config: VmConfig,
     /// The sizes without the changes of the agent.
     pub owner: OwnerSettings,
+    /// The record of these sizes; `None` if no agent has changed the guest.
+    pub baseline: Option<Baseline>,
 }
 
 impl OwnedConfig {
@@ -167,18 +79,20 @@ impl OwnedConfig {
     }
 
     fn new(node: &NodeName, vm: VmId, text: String, facts: Option<VmFacts>) -> Self {
-        let config = VmConfig::parse(&text);
-        let owner = facts.map(|mut facts| {
-            facts.accept(&text, clock::now());
-            facts.baseline.own
+        let (config, at) = (VmConfig::parse(&text), clock::now());
+        let baseline = facts.map(|mut facts| {
+            facts.accept(&text, at);
+            facts.baseline
         });
-        let owner = owner.unwrap_or(config.owner_settings());
+        let owner = (baseline.as_ref()).map_or(config.owner_settings(), |baseline| baseline.own);
         Self {
             node: node.clone(),
             vm,
             text,
             config,
             owner,
+            at,
+            baseline,
         }
     }
 
@@ -201,7 +115,7 @@ impl OwnedConfig {
     pub fn limits(&self, files: &impl SharedFiles) -> Result<UserLimits, FilesError> {
         let users = crate::user_settings::read(files, self.vm)?;
         Ok(match users.identity().can_be(self.config.identity()) {
-            true => users.limits.valid_at(clock::now()),
+            true => users.limits.valid_at(self.at),
             false => UserLimits::default(),
         })
     }
@@ -235,10 +149,7 @@ impl OwnedConfig {
         let mut record = Record::read(files, self.vm)?;
         let has = |(name, value): (&String, &Option<String>)| self.owners_value(name) == *value;
         if let Some((_, planned)) = record.planned.take_if(|(values, _)| values.iter().all(has)) {
-            record = Record {
-                written: record.written,
-                ..*planned
-            };
+            record.changes = planned;
         }
         self.follow_rollback(&mut record);
         let is_same = Identity::new(&record.uuid, &record.uid).can_be(self.config.identity());
@@ -254,16 +165,16 @@ impl OwnedConfig {
     fn preparation(&self, files: &impl SharedFiles) -> Result<Record, FilesError> {
         let mut record = self.record(files)?;
         record.planned = None;
-        if record.is_undone && !self.is_prepared_again(&record) {
-            record.options.clear();
-            (record.deflate_on_oom, record.sizes) = (false, None);
+        if record.changes.is_undone && !self.is_prepared_again(&record) {
+            record.changes.options.clear();
+            (record.changes.deflate_on_oom, record.changes.sizes) = (false, None);
         }
         Ok(record)
     }
 
     /// Whether the owner's value of the option `name` is one of `prepare`.
     fn has_staged(&self, record: &Record, name: &str) -> bool {
-        let option = record.options.get(name);
+        let option = record.changes.options.get(name);
         option.is_some_and(|option| option.was_staged(self.owners_value(name).as_deref()))
     }
 
@@ -286,16 +197,16 @@ impl OwnedConfig {
         deflates: bool,
     ) -> Result<(), FilesError> {
         let mut record = self.preparation(files)?;
-        record.is_undone = false;
+        record.changes.is_undone = false;
         record
             .written
             .values_mut()
             .for_each(|it| it.is_overwritten = false);
-        record.sizes = Some(self.sizes_with(files, settings));
-        record.deflate_on_oom |= deflates;
+        record.changes.sizes = Some(self.sizes_with(files, settings));
+        record.changes.deflate_on_oom |= deflates;
         for Setting { option, value } in settings {
             let before = self.owners_value(option);
-            let prepared = record.options.entry(option.clone()).or_default();
+            let prepared = record.changes.options.entry(option.clone()).or_default();
             if !prepared.was_staged(before.as_deref()) {
                 *prepared = PreparedOption {
                     before,

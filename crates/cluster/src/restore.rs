@@ -7,17 +7,17 @@ use vm_autoscale_model::{
 };
 use vm_autoscale_pve::VmConfig;
 
-/// One step: options to set, or one option to delete.
+/// One call of `qm set` or `pct set`: options to set, or one option to delete.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Step {
+pub enum SetCommand {
     /// `qm set VMID --option value …`.
     Set(Vec<(String, String)>),
     /// `qm set VMID --delete option`.
     Delete(&'static str),
 }
 
-impl Step {
+impl SetCommand {
     /// The step that gives `option` this `value`.
     pub fn for_option(option: SizeOption, value: SizeValue) -> Self {
         match option.text(value) {
@@ -67,18 +67,18 @@ impl Step {
 }
 
 /// All steps as one command line. Proxmox VE deletes options before it sets others.
-pub fn command(kind: GuestKind, vm: VmId, steps: &[Step]) -> String {
+pub fn command(kind: GuestKind, vm: VmId, steps: &[SetCommand]) -> String {
     let mut line = format!("{} set {vm}", kind.program());
     let mut deleted = Vec::new();
     for step in steps {
         match step {
-            Step::Set(options) => {
+            SetCommand::Set(options) => {
                 let words = options
                     .iter()
                     .map(|(option, value)| format!(" --{option} {}", quoted(value)));
                 line += &words.collect::<String>();
             }
-            Step::Delete(option) => deleted.push(*option),
+            SetCommand::Delete(option) => deleted.push(*option),
         }
     }
     if !deleted.is_empty() {
@@ -106,7 +106,7 @@ pub fn steps(
     config: &VmConfig,
     baseline: &OwnerSettings,
     floor: Option<Mib>,
-) -> (Vec<Step>, Vec<ReleaseWarning>) {
+) -> (Vec<SetCommand>, Vec<ReleaseWarning>) {
     if config.container.is_some() {
         return container_steps(vm, config, baseline, floor, None);
     }
@@ -116,8 +116,8 @@ pub fn steps(
     let mut step = |option: &'static str, was: Option<String>, is: Option<String>| {
         if was != is {
             steps.push(match was {
-                Some(value) => Step::Set(vec![(option.to_owned(), value)]),
-                None => Step::Delete(option),
+                Some(value) => SetCommand::Set(vec![(option.to_owned(), value)]),
+                None => SetCommand::Delete(option),
             });
         }
     };
@@ -166,7 +166,7 @@ pub fn refill_steps(
     baseline: &OwnerSettings,
     has: Option<Mib>,
     floor: Option<Mib>,
-) -> Vec<Step> {
+) -> Vec<SetCommand> {
     let has_deflated = |size: &Mib| {
         config.deflate_on_oom == Some(true)
             && baseline.shares == Some(0)
@@ -179,7 +179,7 @@ pub fn refill_steps(
     let size = baseline.balloon.filter(has_deflated).filter(fits);
     let targets = size.into_iter().flat_map(|size| [size.0 - 1, size.0]);
     targets
-        .map(|size| Step::for_option(SizeOption::Balloon, Some(size)))
+        .map(|size| SetCommand::for_option(SizeOption::Balloon, Some(size)))
         .collect()
 }
 
@@ -199,9 +199,9 @@ pub fn takes_memory(config: &VmConfig, baseline: &OwnerSettings) -> bool {
 }
 
 /// The step that restores the `memory` of a VM. A running guest can refuse to release modules.
-pub fn memory_step(config: &VmConfig, baseline: &OwnerSettings) -> Option<Step> {
+pub fn memory_step(config: &VmConfig, baseline: &OwnerSettings) -> Option<SetCommand> {
     let memory = baseline.memory;
-    (memory != config.memory).then(|| Step::for_option(SizeOption::Memory, Some(memory.0)))
+    (memory != config.memory).then(|| SetCommand::for_option(SizeOption::Memory, Some(memory.0)))
 }
 
 /// The steps for a VM that does not run, with its `memory`, and warnings as with [`steps`].
@@ -209,7 +209,7 @@ pub fn steps_of_stopped(
     vm: VmId,
     config: &VmConfig,
     baseline: &OwnerSettings,
-) -> (Vec<Step>, Vec<ReleaseWarning>) {
+) -> (Vec<SetCommand>, Vec<ReleaseWarning>) {
     let mut then = config.clone();
     then.memory = baseline.memory;
     let (mut steps, warnings) = steps(vm, &then, baseline, None);
@@ -230,7 +230,7 @@ pub fn container_steps(
     baseline: &OwnerSettings,
     floor: Option<Mib>,
     limit: Option<Mib>,
-) -> (Vec<Step>, Vec<ReleaseWarning>) {
+) -> (Vec<SetCommand>, Vec<ReleaseWarning>) {
     let (mut steps, mut warnings) = (Vec::new(), Vec::new());
     // A memory limit below the need would make the kernel kill programs.
     let has = limit.unwrap_or(config.memory);
@@ -242,7 +242,7 @@ pub fn container_steps(
                 owner: baseline.memory,
                 why: OutcomeCause::MemoryNeeded(floor),
             }),
-            None => steps.push(Step::for_option(
+            None => steps.push(SetCommand::for_option(
                 SizeOption::Memory,
                 Some(baseline.memory.0),
             )),
@@ -252,7 +252,7 @@ pub fn container_steps(
     for option in [SizeOption::Cpulimit, SizeOption::Cores] {
         let was = baseline.get(option);
         if config.owner_settings().get(option) != was {
-            steps.push(Step::for_option(option, was));
+            steps.push(SetCommand::for_option(option, was));
         }
     }
     (steps, warnings)
@@ -266,7 +266,7 @@ mod tests {
         let baseline = VmConfig::parse(was).owner_settings();
         let vm = "101".parse().unwrap();
         let (steps, warnings) = steps(vm, &VmConfig::parse(is), &baseline, floor);
-        let command = |step: &Step| step.command(GuestKind::Qemu, vm);
+        let command = |step: &SetCommand| step.command(GuestKind::Qemu, vm);
         let warnings: Vec<_> = warnings.iter().map(ToString::to_string).collect();
         (steps.iter().map(command).collect(), warnings.join("; "))
     }
@@ -278,7 +278,8 @@ mod tests {
         );
         let own = config.owner_settings();
         let refill = |has, floor| refill_steps(&config, &own, Some(Mib(has)), Some(Mib(floor)));
-        let targets = [4095, 4096].map(|size| Step::for_option(SizeOption::Balloon, Some(size)));
+        let targets =
+            [4095, 4096].map(|size| SetCommand::for_option(SizeOption::Balloon, Some(size)));
         assert_eq!(refill(6000, 1000), targets);
         assert!(refill(6000, 5000).is_empty() && refill(4096, 1000).is_empty());
     }

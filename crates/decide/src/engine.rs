@@ -42,9 +42,9 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
         }
         Err(why) => proposal::refuse_all(&mut of_memory, &Reason::Unmeasured { why: why.clone() }),
     }
-    let memory = memory.as_ref().ok();
-    let room = memory.map(|memory| memory_room(&of_memory, memory));
-    let full = memory.and_then(|memory| full_node(&of_memory, memory, snapshot, &settings.host));
+    let known = memory.as_ref().ok();
+    let room = known.map(|memory| memory_room(&of_memory, memory));
+    let full = known.and_then(|memory| full_node(&of_memory, memory, snapshot, &settings.host));
 
     for proposal in &mut proposals {
         proposal.verdict.target = (proposal.target.as_ref()).map(|(lever, to)| lever.amount(*to));
@@ -69,8 +69,9 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
         urgent: proposal::urgent(&proposals, learned, now),
         loans,
         by_hand,
-        memory_promised: memory.map_or(Mib::ZERO, |memory| memory.untouched.to_mib()),
+        memory_promised: known.map_or(Mib::ZERO, |memory| memory.untouched.to_mib()),
         room,
+        account: memory.and_then(NodeMemory::into_account),
         full,
         questions: (proposals.iter_mut())
             .filter_map(|p| p.question.take())

@@ -1,10 +1,11 @@
 //! The figures of the node's memory on which [`super::memory_rule`] works.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use vm_autoscale_model::{
-    AutoBallooned, GuestKind, HostLimits, Lever, MemoryDemand, Mib, Missing, Moment, Power,
-    Reading, ReclaimCause, Resource, RoomRequest, Size, Snapshot, VmView,
+    AutoBallooned, GuestKind, HostLimits, Lever, MemoryAccount, MemoryDemand, Mib, Missing, Moment,
+    Power, Reading, ReclaimCause, Resource, RoomRequest, Size, Snapshot, VmId, VmView,
 };
 
 use super::answer::STARTS;
@@ -77,6 +78,8 @@ pub(super) struct NodeMemory {
     overcommit: Size,
     /// The memory that guests may use but do not occupy yet.
     pub(super) untouched: Size,
+    /// See [`MemoryAccount::vms`].
+    sizes: BTreeMap<VmId, Mib>,
     /// The reason why `untouched` is incomplete.
     pub(super) unknown: Option<Missing>,
     /// The memory that the running shrinks will free.
@@ -120,6 +123,7 @@ impl NodeMemory {
         let mut untouched = requested + others.as_ref().map_or(Mib::ZERO, |o| o.untouched).into();
         let mut starting = requested + demand.starting.into();
         let (mut growing, mut grown, mut being_freed) = (Size::ZERO, Size::ZERO, Size::ZERO);
+        let mut sizes = demand.sizes.clone();
         for vm in running(snapshot) {
             // A repayment ends before the balloon has arrived, and the file has its target only later.
             let state = learned.state(vm.id, Resource::Memory);
@@ -131,6 +135,9 @@ impl NodeMemory {
             let growth = pending_growth(vm, Resource::Memory) + rest;
             let release = falling(vm, state, now);
             untouched += promised;
+            if vm.kind() == GuestKind::Qemu && vm.unreadable.is_none() {
+                sizes.insert(vm.id, (occupied(vm) + promised).to_mib());
+            }
             growing += growth;
             if is_starting(vm) {
                 let untouched = (promised - growth).max(Size::ZERO);
@@ -143,6 +150,12 @@ impl NodeMemory {
                 being_freed += release;
             } else if vm.kind() == GuestKind::Qemu {
                 being_freed += (release - promised).max(Size::ZERO);
+            }
+        }
+        for (vm, committed) in &demand.committed {
+            if let Some(size) = sizes.get_mut(vm).filter(|size| **size < *committed) {
+                untouched += committed.saturating_sub(*size).into();
+                *size = *committed;
             }
         }
 
@@ -182,6 +195,7 @@ impl NodeMemory {
             under_limits: (most - used - growing).min(most_promised - used - untouched),
             overcommit: (most_promised - most).max(Size::ZERO),
             untouched,
+            sizes,
             unknown: others.err(),
             being_freed,
             set_aside: for_arc.max(for_pvestatd),
@@ -205,6 +219,13 @@ impl NodeMemory {
             Some(_) => self.after_starts.min(self.after_all).min(Size::ZERO),
             None => self.after_starts.min(self.after_all),
         }
+    }
+
+    /// The account for commands. An error names the reading that is missing for it.
+    pub(super) fn into_account(self) -> Result<MemoryAccount, Missing> {
+        let free = self.unpromised();
+        let vms = self.sizes;
+        self.unknown.map_or(Ok(MemoryAccount { free, vms }), Err)
     }
 
     /// The memory that can go back to guests; negative if the node has none.
@@ -325,8 +346,15 @@ fn promised(vm: &VmView) -> Size {
     if vm.memory.pinned || vm.unreadable.is_some() {
         return modules;
     }
-    let occupies = Size::from(vm.memory.resident.get().unwrap_or_default());
-    (may_use(vm) + modules - occupies).max(Size::ZERO)
+    (may_use(vm) + modules - occupied(vm)).max(Size::ZERO)
+}
+
+/// The memory that a VM is known to occupy.
+fn occupied(vm: &VmView) -> Size {
+    match vm.memory.pinned {
+        true => vm.memory.configured.into(),
+        false => vm.memory.resident.get().unwrap_or_default().into(),
+    }
 }
 
 /// The largest size that the balloon of a VM has or is moving to.

@@ -61,8 +61,8 @@ pools! {
         INSPECTION: 48, 10;
         /// Reads the tags and pools that select a guest, and the rules for tags.
         SELECTION: 2, 10;
-        /// Reads /etc/pve for `prepare`.
-        PREPARE: 2, 10;
+        /// Reads /etc/pve for the plan of a command.
+        PLANS: 8, 10;
         /// Checks the next start of the VMs whose configuration has changed.
         NEXT_START: 1, 10;
         /// Accesses the pause of the node, which must not wait for /etc/pve.
@@ -73,8 +73,6 @@ pools! {
         CONFIGURE: 1, SHARED_WRITE;
         /// Writes hints and limits, one command at a time.
         USER_SETTINGS: 1, SHARED_WRITE;
-        /// Reads the memory of the node and of its guests for a release.
-        RELEASE_ROOM: 2, 10;
         /// Asks another node for a release.
         RELEASE_ORDERS: 1, SHARED_WRITE;
         /// Hands over and removes release requests in /etc/pve.

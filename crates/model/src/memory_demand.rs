@@ -1,6 +1,6 @@
 //! The demands on the node's memory that the views of the managed guests do not show.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -15,6 +15,12 @@ pub struct MemoryDemand {
     pub starting: Mib,
     /// The guests that run or are migrating in, and are not among the managed guests of this node.
     pub running: BTreeSet<VmId>,
+    /// The memory with which each running VM of this node that is not managed is counted.
+    #[serde(skip)]
+    pub sizes: BTreeMap<VmId, Mib>,
+    /// The sizes that commands are giving to running VMs, and that the readings may not show yet.
+    #[serde(skip)]
+    pub committed: BTreeMap<VmId, Mib>,
     /// The room that admins have asked for.
     pub requests: Vec<RoomRequest>,
     /// The part of the available memory that is in the ZFS ARC.

@@ -10,7 +10,9 @@ use crate::{
     VmName,
 };
 
-use super::{GrowthLimit, KnownPeak, Loans, Outlook, ProgramQuestion, Reason, Size};
+use super::{
+    GrowthLimit, KnownPeak, Loans, MemoryAccount, Missing, Outlook, ProgramQuestion, Reason, Size,
+};
 
 /// The changes and verdicts of one tick.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -34,6 +36,9 @@ pub struct Plan {
     /// The room for starts; `None` if the available memory is unknown.
     #[serde(skip)]
     pub room: Option<MemoryRoom>,
+    /// The node's memory after the changes, for commands; or the reading that is missing for it.
+    #[serde(skip)]
+    pub account: Result<MemoryAccount, Missing>,
     /// The memory that the node lacks, if it is full.
     #[serde(skip)]
     pub full: Option<FullNode>,

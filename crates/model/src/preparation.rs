@@ -5,7 +5,65 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Cores, Mib, Span};
+use crate::{Cores, GuestKind, GuestReach, Mib, Setting, Span, Start, VmId};
+
+/// The settings with which a VM can get more resources.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Prepared {
+    /// The VM.
+    pub vmid: VmId,
+    /// The settings.
+    pub set: Vec<Setting>,
+    /// The purpose of each setting, in the same order.
+    #[serde(default)]
+    pub reasons: Vec<String>,
+    /// The reasons why further settings are not advised, one sentence each.
+    #[serde(default)]
+    pub not_advised: Vec<String>,
+    /// The effects that are unknown until they are tried, one sentence each.
+    #[serde(default)]
+    pub not_known: Vec<String>,
+    /// The disadvantages of the settings, one sentence each.
+    #[serde(default)]
+    pub costs: Vec<String>,
+    /// What is wrong with the next start of the VM, one sentence each.
+    #[serde(default)]
+    pub warnings: Vec<String>,
+    /// Whether the VM starts without the settings.
+    #[serde(default)]
+    pub start: Start,
+    /// The command line that makes the settings.
+    pub command: Option<String>,
+    /// Whether the agent made the settings.
+    pub done: bool,
+    /// The options that wait for a power cycle.
+    pub pending: Vec<String>,
+    /// Whether the guest is a VM or a container.
+    #[serde(default)]
+    pub kind: GuestKind,
+    /// How far the prepared guest can grow.
+    #[serde(default)]
+    pub growth: GrowthRange,
+    /// The same beside the maximums, and beside what the guest can reach now.
+    #[serde(default)]
+    pub reach: GuestReach,
+    /// The state of `deflate-on-oom`. It is never part of `set` or `command`, since `args` can hold secrets.
+    #[serde(default)]
+    pub deflate_on_oom: DeflateOnOom,
+    /// The lines for Terraform.
+    #[serde(default)]
+    pub terraform: TerraformLines,
+    /// The result of an undo.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undone: Option<Undone>,
+}
+
+impl Prepared {
+    /// Whether the command has, or had, anything to set.
+    pub fn has_changes(&self) -> bool {
+        !self.set.is_empty() || self.deflate_on_oom == DeflateOnOom::Added
+    }
+}
 
 /// The ranges from the owner's size to the most that the running guest can get once it is prepared.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -1,8 +1,47 @@
-//! The parts of a release that an admin must finish or check.
+//! The result of a release, and its parts that an admin must finish or check.
 
 use std::path::PathBuf;
 
-use super::{Mib, OutcomeCause, VmId};
+use serde::{Deserialize, Serialize};
+
+use super::{GuestKind, Mib, OutcomeCause, VmId};
+
+/// A finished release.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct Released {
+    /// The VM.
+    pub vmid: VmId,
+    /// Whether the guest is a VM or a container.
+    #[serde(default)]
+    pub kind: GuestKind,
+    /// The commands that restore the owner's settings, in order.
+    pub commands: Vec<String>,
+    /// The tags that were removed, because each of them opts the guest in.
+    #[serde(default)]
+    pub removed_tags: Vec<String>,
+    /// Whether `select.vms` has the guest. It stays released all the same, until `manage`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub listed: bool,
+    /// The options that keep the value of `prepare`; `prepare --undo` takes them back.
+    #[serde(default)]
+    pub prepared: Vec<String>,
+    /// The settings that are not restored, or that wait for a power cycle, one sentence each.
+    pub attention: Vec<String>,
+}
+
+impl Released {
+    /// The line that names the removed tags, if there are any.
+    pub fn tags_line(&self) -> Option<String> {
+        let tags = self.removed_tags.join(", ");
+        (!tags.is_empty()).then(|| format!("removed tags: {tags}"))
+    }
+
+    /// Adds the sentences of `warnings` to [`Self::attention`].
+    pub fn warn(&mut self, warnings: impl IntoIterator<Item = ReleaseWarning>) {
+        self.attention
+            .extend(warnings.into_iter().map(|warning| warning.to_string()));
+    }
+}
 
 /// A warning of a release that has finished. Each `command` is a command line that an admin can run.
 #[derive(Debug, Clone, PartialEq, Eq)]

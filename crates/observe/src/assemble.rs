@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use vm_autoscale_levers::lever_states;
 use vm_autoscale_model::{
-    BudgetUse, ClusterFindings, ClusterView, Hint, HostView, Lever, Moment, NodeName, OtherNode,
-    OwnerSettings, Power, Reading, RoomRequest, SizeOption, Snapshot, UserLimits, VmId, VmPresence,
-    VmView,
+    BudgetUse, ClusterFindings, ClusterView, Hint, HostView, Lever, Mib, Moment, NodeName,
+    OtherNode, OwnerSettings, Power, Reading, RoomRequest, SizeOption, Snapshot, UserLimits, VmId,
+    VmPresence, VmView,
 };
 
 /// The readings of /etc/pve, the node and its guests, before the findings of the cluster are added.
@@ -35,6 +35,8 @@ pub struct DaemonInputs {
     pub hints: Vec<Hint>,
     /// The room that admins have asked for.
     pub room_requests: Vec<RoomRequest>,
+    /// The sizes that commands are giving to running VMs.
+    pub committed: BTreeMap<VmId, Mib>,
     /// See [`Snapshot::limits`].
     pub limits: BTreeMap<VmId, UserLimits>,
     /// See [`Snapshot::spent`].
@@ -88,6 +90,7 @@ impl Readings {
         };
         let mut host = self.host;
         host.demand.requests = self.added.room_requests;
+        host.demand.committed = self.added.committed;
         Snapshot {
             at: self.at,
             node: self.node,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use vm_autoscale_host::file::{LIST_MAX, read_text_up_to};
+use vm_autoscale_host::file::{LIST_MAX, read_text_up_to, unless_missing};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{CpuTimes, NodeMemory};
 use vm_autoscale_levers::lever_states;
@@ -16,12 +16,10 @@ use vm_autoscale_model::{
     MemoryNeed, Mib, Moment, NodeName, Power, Reading, Source, VmId, VmView,
 };
 use vm_autoscale_pve::container::{ContainerMemory, ContainerRunState, USED_CACHE, is_cgroup_v1};
-use vm_autoscale_pve::{
-    Advice, ContainerCgroup, PressureAlarm, VmConfig, container_capabilities, pmxcfs,
-};
+use vm_autoscale_pve::{ContainerCgroup, PressureAlarm, VmConfig, container_capabilities};
 
 use super::clock::TimePoint;
-use super::inspect::Inspection;
+use super::inspect::ContainerReadings;
 use super::meter::CpuMeter;
 use super::other_guests::growth_room;
 
@@ -339,7 +337,7 @@ fn to_reading<T, E: ToString>(read: Result<T, E>, now: Moment) -> Reading<T> {
 }
 
 /// Whether the container `vm` runs, according to its control group.
-pub fn container_power(layout: &Layout, vm: VmId, group: &ContainerCgroup) -> Power {
+pub(super) fn container_power(layout: &Layout, vm: VmId, group: &ContainerCgroup) -> Power {
     if is_cgroup_v1(layout) {
         let why = "the node has control groups of version 1: boot the node without \
                    systemd.unified_cgroup_hierarchy=0";
@@ -357,32 +355,15 @@ pub fn container_power(layout: &Layout, vm: VmId, group: &ContainerCgroup) -> Po
     }
 }
 
-/// Inspects one container once, for commands; `None` if `vm` is not a container of `node`. Blocks.
-///
-/// # Errors
-/// The configuration is not readable.
-pub(super) fn inspect(
-    layout: &Layout,
-    node: &NodeName,
-    vm: VmId,
-) -> Result<Option<Inspection>, String> {
-    let text = pmxcfs::read_vm_config(layout, node, vm).map_err(|e| e.to_string())?;
-    let config = text.map(|text| VmConfig::parse(&text));
-    let Some(config) = config.filter(|config| config.container.is_some()) else {
-        return Ok(None);
-    };
-    if let Some(problem) = config.fault(vm) {
-        return Err(format!(
-            "the configuration of CT {vm} is not readable: {problem}"
-        ));
-    }
+/// Reads the container `vm` with this `config` once, for commands. Blocks.
+pub(super) fn read_once(layout: &Layout, vm: VmId, config: &VmConfig) -> ContainerReadings {
     // The ranges of the levers depend on the container's control group and on the size of the node.
     let group = ContainerCgroup::new(layout, vm);
     let power = container_power(layout, vm, &group);
     let total = NodeMemory::read(&layout.proc()).map_or(Mib::ZERO, |memory| memory.total);
     let cpus = CpuTimes::read(&layout.proc()).map_or(1, |times| times.cpus().floor());
     let mut can = Capabilities::none(CapabilityCause::OnlyForVms);
-    can.container = container_capabilities(&config, group.cpus().ok(), (cpus, total));
+    can.container = container_capabilities(config, group.cpus().ok(), (cpus, total));
     // Collect the obstacles for the admin. An unknown power state blocks all levers and replaces their obstacles.
     let obstacles = can.container.iter();
     let obstacles =
@@ -394,20 +375,14 @@ pub(super) fn inspect(
         disagreements = vec![why.clone()];
     }
     can.disagreements = disagreements;
-    let memory = group.memory().map_err(|error| error.to_string());
-    Ok(Some(Inspection {
-        vmid: vm,
-        kind: config.kind(),
-        name: config.name.clone(),
-        running: power == Power::Running,
+    let need = unless_missing(group.memory()).map(|memory| memory.map(|memory| memory.need()));
+    let limit = unless_missing(group.memory_limit()).map(Option::flatten);
+    ContainerReadings {
+        power,
         can,
-        advice: Advice::default(),
-        pending: config.pending.clone(),
-        need: memory.map(|memory| memory.need()),
-        balloon: None,
-        hints: Vec::new(),
-        config,
-    }))
+        need: need.map_err(|error| error.to_string()),
+        limit: limit.map_err(|error| error.to_string()),
+    }
 }
 
 /// Whether LXC serves the command socket of the container `vm`, as it does while the container runs (pve-container:

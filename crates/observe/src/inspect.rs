@@ -9,7 +9,7 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{CpuTimes, NodeMemory, clock, pools};
 use vm_autoscale_model::{
     Capabilities, Capability, CapabilityCause, GuestKind, Limits, Mib, Moment, NodeName,
-    OwnerSettings, Reading, VmId, VmName, VmSettings,
+    OwnerSettings, Power, Reading, VmId, VmName, VmSettings,
 };
 use vm_autoscale_pve::advice::{advise_running, growth_range};
 use vm_autoscale_pve::ladder::ModuleLimits;
@@ -92,67 +92,198 @@ pub async fn inspect_for_owner(
     owner: Option<OwnerSettings>,
     fails_over: bool,
 ) -> Result<Inspection, String> {
-    let as_container = move |layout: &_, node: &_| container::inspect(layout, node, vm);
-    if let Some(container) = read_files(layout, node, vm, as_container).await? {
-        return Ok(container);
+    let node = node.clone();
+    let read = move |layout: &Layout| {
+        let text = pmxcfs::read_vm_config(layout, &node, vm).map_err(|e| e.to_string())?;
+        let text = text.ok_or_else(|| format!("VM {vm} has no configuration on node {node}"))?;
+        Ok(VmConfig::parse(&text))
+    };
+    let config = read_files(layout, vm, read).await?;
+    if config.kind() == GuestKind::Lxc {
+        let readings = ContainerReadings::read(layout, vm, &config).await?;
+        return Ok(readings.inspection(vm, config));
     }
-    let as_vm = move |layout: &_, node: &_| Files::read(layout, node, vm, fails_over);
-    let Files {
-        config,
-        runs,
-        deflates,
-        vcpus,
-        places,
-    } = read_files(layout, node, vm, as_vm).await?;
-    let answers = match runs {
-        true => Some(monitor_answers(layout, vm).await),
-        false => None,
-    };
-    let now = clock::now();
-    let running = answers.as_ref().map(|answers| Running {
-        answers: answers.as_ref().map_err(String::as_str),
-        vcpus: vcpus.filter(|n| *n > 0).or_else(|| {
-            let vcpus = answers.as_ref().ok()?.vcpus.as_ref().ok()?;
-            Some(vcpus.len() as u32)
-        }),
-        now,
-        module_limits: places.here.limits,
-    });
+    let places = read_files(layout, vm, move |layout| start_nodes(layout, fails_over)).await?;
+    let readings = VmReadings::read(layout, vm, &config).await?;
     let owner = owner.unwrap_or(config.owner_settings());
-    let next = config.next_of_owner(&owner);
-    let limits = Limits::widest(own, &next.owner_settings());
-    let wish = TargetSize {
-        cpu: limits.cpu_max,
-        memory: limits.memory_max,
-        // The settings that the capabilities name must start on each node, too.
-        host_cpus: places.cpus().unwrap_or(1),
-    };
-    let can = capabilities(&config, running, wish);
-    let answers = answers.unwrap_or_else(|| Err(CapabilityCause::NotRunning.into()));
-    let automatic = runs && config.is_auto_ballooned() && can.balloon.obstacle().is_none();
-    let system = GuestSystem::of(&config, deflates);
-    let has_device = runs && config.has_balloon() && config.pinned_because().is_none();
-    let advice = advice(
-        &next,
-        runs.then_some((&config, &owner)),
-        &places,
-        wish,
-        Levers::wanted_by(own),
-        has_device.then_some(&can.balloon),
-    );
-    Ok(Inspection {
-        vmid: vm,
-        kind: config.kind(),
-        name: config.name.clone(),
-        running: runs,
-        can,
-        advice,
-        pending: config.pending.clone(),
-        hints: balloon_remarks(answers.as_ref().ok(), system, automatic),
-        balloon: answers.as_ref().ok().and_then(balloon_size),
-        need: answers.and_then(|answers| need(answers, system, now)),
-        config,
+    Ok(readings.inspection(vm, config, own, &owner, &places))
+}
+
+fn check_readable(vm: VmId, config: &VmConfig) -> Result<(), String> {
+    let kind = config.kind();
+    config.fault(vm).map_or(Ok(()), |fault| {
+        Err(format!(
+            "the configuration of {kind} {vm} is not readable: {fault}"
+        ))
     })
+}
+
+/// What the kernel reports about a container.
+#[derive(Debug, Clone)]
+pub struct ContainerReadings {
+    /// Whether the container runs.
+    pub power: Power,
+    /// The capabilities of the levers.
+    pub can: Capabilities,
+    /// The memory that it needs; `None` if it does not run. An error says why this is unknown.
+    pub need: Result<Option<Mib>, String>,
+    /// Its memory limit in the kernel, if it has one.
+    pub limit: Result<Option<Mib>, String>,
+}
+
+impl ContainerReadings {
+    /// Reads the container `vm`, which has this `config`.
+    ///
+    /// # Errors
+    /// The configuration has a fault, or the control group does not answer.
+    pub async fn read(layout: &Layout, vm: VmId, config: &VmConfig) -> Result<Self, String> {
+        check_readable(vm, config)?;
+        let config = config.clone();
+        let read = move |layout: &Layout| Ok(container::read_once(layout, vm, &config));
+        read_files(layout, vm, read).await
+    }
+
+    fn inspection(self, vm: VmId, config: VmConfig) -> Inspection {
+        let stopped = || CapabilityCause::NotRunning.into();
+        Inspection {
+            vmid: vm,
+            kind: config.kind(),
+            name: config.name.clone(),
+            running: self.power == Power::Running,
+            can: self.can,
+            advice: Advice::default(),
+            pending: config.pending.clone(),
+            need: self.need.and_then(|need| need.ok_or_else(stopped)),
+            balloon: None,
+            hints: Vec::new(),
+            config,
+        }
+    }
+}
+
+/// What the process and the monitor of a VM report.
+#[derive(Debug, Clone)]
+pub struct VmReadings {
+    /// The time of the readings.
+    pub at: Moment,
+    /// The answers of QEMU's monitor, or the reason why there are none. `None` if the VM does not run.
+    pub answers: Option<Result<Answers, String>>,
+    /// The number of vCPU threads, if QEMU names them.
+    pub vcpus: Option<u32>,
+    /// Whether the running QEMU offers `deflate-on-oom`.
+    pub deflates_on_oom: bool,
+}
+
+impl VmReadings {
+    /// Reads the VM `vm`, which has this `config`.
+    ///
+    /// # Errors
+    /// The configuration has a fault, or it is unknown whether the VM runs.
+    pub async fn read(layout: &Layout, vm: VmId, config: &VmConfig) -> Result<Self, String> {
+        check_readable(vm, config)?;
+        let read = move |layout: &Layout| {
+            let process = QemuProcess::find(layout, vm).map_err(|e| e.to_string())?;
+            Ok(process.map(|process| {
+                let threads = process.vcpu_threads().map(|threads| threads.len() as u32);
+                (threads.ok(), process.deflates_on_oom())
+            }))
+        };
+        let process = read_files(layout, vm, read).await?;
+        let answers = match process {
+            Some(_) => Some(monitor_answers(layout, vm).await),
+            None => None,
+        };
+        let (vcpus, deflates_on_oom) = process.unwrap_or_default();
+        Ok(Self {
+            at: clock::now(),
+            answers,
+            vcpus: vcpus.filter(|count| *count > 0),
+            deflates_on_oom,
+        })
+    }
+
+    /// Whether the VM runs on this node.
+    pub fn runs(&self) -> bool {
+        self.answers.is_some()
+    }
+
+    fn answered(&self) -> Option<&Answers> {
+        self.answers.as_ref()?.as_ref().ok()
+    }
+
+    /// The memory that the balloon leaves to the guest, if QEMU reports it.
+    pub fn balloon(&self) -> Option<Mib> {
+        Some(self.answered()?.balloon.as_ref().ok()?.as_ref()?.actual)
+    }
+
+    /// The least size of the balloon for the guest with this `config`. It includes DIMMs that the guest has not brought
+    /// online, as the size of the balloon does.
+    ///
+    /// # Errors
+    /// The reason why the need is unknown.
+    pub fn need(&self, config: &VmConfig) -> Result<Mib, String> {
+        let answers = self.answers.clone().ok_or(CapabilityCause::NotRunning)??;
+        let both = answers.balloon?.zip(answers.guest_stats?);
+        let (balloon, stats) = both.ok_or(CapabilityCause::NoBalloonDevice)?;
+        let mut tracker = StatsTracker::new(GuestSystem::of(config, self.deflates_on_oom));
+        match guest::need((balloon.actual, None), &stats, self.at, &mut tracker) {
+            Reading::Known { value, .. } => Ok(value.need),
+            Reading::Unknown(why) => Err(why),
+        }
+    }
+
+    /// The inspection of the VM `vm` with this `config`, the limits in `own` and the `configured` sizes. It must start
+    /// on each of the `places`.
+    pub fn inspection(
+        &self,
+        vm: VmId,
+        config: VmConfig,
+        own: &VmSettings,
+        configured: &OwnerSettings,
+        places: &StartNodes,
+    ) -> Inspection {
+        let runs = self.runs();
+        let listed_vcpus = || Some(self.answered()?.vcpus.as_ref().ok()?.len() as u32);
+        let running = self.answers.as_ref().map(|answers| Running {
+            answers: answers.as_ref().map_err(String::as_str),
+            vcpus: self.vcpus.or_else(listed_vcpus),
+            now: self.at,
+            module_limits: places.here.limits,
+        });
+        let next = config.next_of_owner(configured);
+        let limits = Limits::widest(own, &next.owner_settings());
+        let wish = TargetSize {
+            cpu: limits.cpu_max,
+            memory: limits.memory_max,
+            // The settings that the capabilities name must start on each node, too.
+            host_cpus: places.cpus().unwrap_or(1),
+        };
+        let can = capabilities(&config, running, wish);
+        let automatic = runs && config.is_auto_ballooned() && can.balloon.obstacle().is_none();
+        let system = GuestSystem::of(&config, self.deflates_on_oom);
+        let has_device = runs && config.has_balloon() && config.pinned_because().is_none();
+        let advice = advice(
+            &next,
+            runs.then_some((&config, configured)),
+            places,
+            wish,
+            Levers::wanted_by(own),
+            has_device.then_some(&can.balloon),
+        );
+        Inspection {
+            vmid: vm,
+            kind: config.kind(),
+            name: config.name.clone(),
+            running: runs,
+            can,
+            advice,
+            pending: config.pending.clone(),
+            hints: balloon_remarks(self.answered(), system, automatic),
+            need: self.need(&config),
+            balloon: self.balloon(),
+            config,
+        }
+    }
 }
 
 /// The advice for a VM that starts with `next`, and may be `running` with the sizes of its owner. `balloon` tells whether its
@@ -186,10 +317,6 @@ fn advice(
     }
     advice.growth = growth_range(&prepared, places, wish, levers);
     advice
-}
-
-fn balloon_size(answers: &Answers) -> Option<Mib> {
-    Some(answers.balloon.as_ref().ok()?.as_ref()?.actual)
 }
 
 /// The remarks about a VM. `automatic`: Proxmox VE also changes its balloon.
@@ -249,51 +376,15 @@ pub fn start_nodes(layout: &Layout, fails_over: bool) -> Result<StartNodes, Stri
     })
 }
 
-/// The contents of files about a guest and the node.
-struct Files {
-    config: VmConfig,
-    runs: bool,
-    /// Whether the running QEMU offers `deflate-on-oom`.
-    deflates: bool,
-    /// The number of vCPU threads of QEMU, if it reports them.
-    vcpus: Option<u32>,
-    places: StartNodes,
-}
-
 /// Reads files about `vm` in a thread that may block, with a time limit.
 async fn read_files<T: Send + 'static>(
     layout: &Layout,
-    node: &NodeName,
     vm: VmId,
-    read: impl FnOnce(&Layout, &NodeName) -> Result<T, String> + Send + 'static,
+    read: impl FnOnce(&Layout) -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
-    let (layout, node) = (layout.clone(), node.clone());
-    let read = pools::INSPECTION
-        .run_for(vm, move || read(&layout, &node))
-        .await;
+    let layout = layout.clone();
+    let read = pools::INSPECTION.run_for(vm, move || read(&layout)).await;
     read.map_err(|why| format!("cannot read the files of guest {vm}: {why}"))?
-}
-
-impl Files {
-    fn read(layout: &Layout, node: &NodeName, vm: VmId, fails_over: bool) -> Result<Self, String> {
-        let text = pmxcfs::read_vm_config(layout, node, vm).map_err(|e| e.to_string())?;
-        let text = text.ok_or_else(|| format!("VM {vm} has no configuration on node {node}"))?;
-        let config = VmConfig::parse(&text);
-        if let Some(problem) = config.fault(vm) {
-            return Err(format!(
-                "the configuration of VM {vm} is not readable: {problem}"
-            ));
-        }
-        let process = QemuProcess::find(layout, vm).map_err(|e| e.to_string())?;
-        let threads = process.as_ref().map(QemuProcess::vcpu_threads);
-        Ok(Self {
-            runs: process.is_some(),
-            deflates: process.as_ref().is_some_and(QemuProcess::deflates_on_oom),
-            vcpus: (threads.and_then(Result::ok)).map(|threads| threads.len() as u32),
-            places: start_nodes(layout, fails_over)?,
-            config,
-        })
-    }
 }
 
 async fn monitor_answers(layout: &Layout, vm: VmId) -> Result<Answers, String> {
@@ -305,18 +396,6 @@ async fn monitor_answers(layout: &Layout, vm: VmId) -> Result<Answers, String> {
             _ => tries += 1,
         }
         tokio::time::sleep(PAUSE).await;
-    }
-}
-
-/// The least size of the balloon for the guest. It includes modules that the guest has not brought online, as the size
-/// of the balloon does.
-fn need(answers: Answers, system: GuestSystem, now: Moment) -> Result<Mib, String> {
-    let both = answers.balloon?.zip(answers.guest_stats?);
-    let (balloon, stats) = both.ok_or(CapabilityCause::NoBalloonDevice)?;
-    let given = (balloon.actual, None);
-    match guest::need(given, &stats, now, &mut StatsTracker::new(system)) {
-        Reading::Known { value, .. } => Ok(value.need),
-        Reading::Unknown(why) => Err(why),
     }
 }
 
@@ -341,6 +420,19 @@ mod tests {
         assert_eq!(own_cache(&stats(8192, 1024, 2000)), None, "it caches files");
         assert_eq!(own_cache(&stats(8192, 6000, 60)), None, "it uses little");
         assert_eq!(own_cache(&GuestStats::default()), None, "it tells nothing");
+    }
+
+    #[test]
+    fn a_container_whose_memory_cannot_be_read_is_not_taken_for_a_stopped_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let (layout, vm) = (Layout::new(dir.path()), "200".parse().unwrap());
+        let config = VmConfig::parse("arch: amd64\nrootfs: local:200/disk\n");
+        let need = || container::read_once(&layout, vm, &config).need;
+        assert_eq!(need(), Ok(None));
+        let folder = layout.container_group(vm);
+        std::fs::create_dir_all(&folder).unwrap();
+        std::fs::write(folder.join("memory.stat"), "anon many\n").unwrap();
+        assert!(need().is_err_and(|why| why.contains("memory.stat")));
     }
 
     #[tokio::test(start_paused = true)]

@@ -15,6 +15,7 @@ mod meter;
 mod monitors;
 mod node;
 mod observer;
+mod once;
 mod other_guests;
 mod other_nodes;
 mod reader;
@@ -27,9 +28,12 @@ mod workers;
 
 pub use assemble::{DaemonInputs, Readings};
 pub use blocking_worker::BlockingWorker;
-pub use container::container_power;
-pub use inspect::{AUTO_BALLOONING, Inspection, inspect, inspect_for_owner, start_nodes};
+pub use inspect::{
+    AUTO_BALLOONING, ContainerReadings, Inspection, VmReadings, inspect, inspect_for_owner,
+    start_nodes,
+};
 pub use observer::Observer;
+pub use once::snapshot_of_node;
 pub use survey::{GuestReading, LocalGuest, Survey};
 pub use unreadable_items::unreadable_items;
 pub use workers::HANGING_READINGS;

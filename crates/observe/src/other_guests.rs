@@ -4,10 +4,13 @@
 //! One unreadable guest does not make the sum unknown. It counts with the most that it can use, according to its QEMU
 //! process and control group, or to its last known configuration. `doctor` lists these guests.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{Cores, GuestKind, MemoryDemand, Mib, Unselected, VmId, VmView};
+use vm_autoscale_model::{
+    AutoBallooned, Cores, GuestKind, MemoryDemand, Mib, Percent, Unselected, VmId, VmView,
+};
 use vm_autoscale_pve::cgroup::{Cgroup, MemoryUse};
 use vm_autoscale_pve::container::ContainerRunState;
 use vm_autoscale_pve::process::QemuProcess;
@@ -21,6 +24,8 @@ use super::reader::{Depth, FileId, READ_EVERY, file_id};
 pub(super) struct OtherReading {
     pub(super) resources: Unselected,
     pub(super) runs: bool,
+    /// The memory that a VM which runs, or may run, has according to its configuration.
+    size: Option<Mib>,
     /// Whether the guest is a VM that has just started or migrated in.
     pub(super) is_starting: bool,
     /// The memory that a running auto-ballooned VM occupies above its `balloon`.
@@ -68,6 +73,7 @@ impl OtherGuest {
             runs: runs(layout, vm, listed.kind, resources),
             ..OtherReading::default()
         };
+        reading.size = configured_size(listed).filter(|_| reading.runs);
         if let (true, Some(group), Ok(config)) = (reading.runs, &self.group, &listed.config) {
             let uptime = || QemuProcess::find(layout, vm).ok()??.uptime().ok();
             self.found = self.found.or_else(|| Some((at, uptime()?)));
@@ -80,6 +86,15 @@ impl OtherGuest {
 }
 
 impl OtherReading {
+    /// The reading of a guest whose process does not answer.
+    pub(super) fn late(listed: &GuestEntry) -> Self {
+        Self {
+            resources: configured_maximum(listed),
+            size: configured_size(listed),
+            ..Self::default()
+        }
+    }
+
     /// Adds what the start and the auto-ballooning of a running VM mean for the node.
     fn add_memory(&mut self, config: &VmConfig, group: &Cgroup, uptime: Duration) {
         let may_start = uptime < VmView::LONGEST_BOOT;
@@ -98,6 +113,50 @@ impl OtherReading {
     }
 }
 
+/// The resources of the `guests` and of the `arrivals` together. `target` is the node's `ballooning-target`.
+pub(super) fn sum(
+    guests: &BTreeMap<VmId, OtherReading>,
+    arrivals: Vec<(VmId, Mib)>,
+    target: Percent,
+) -> (Unselected, MemoryDemand) {
+    let (mut all, mut demand) = (Unselected::default(), MemoryDemand::default());
+    let mut sum = AutoBallooned {
+        target,
+        ..AutoBallooned::default()
+    };
+    for (vm, guest) in guests {
+        all.cores = all.cores + guest.resources.cores;
+        all.untouched = all.untouched + guest.resources.untouched;
+        demand.running.extend(guest.runs.then_some(*vm));
+        if let Some(size) = guest.size {
+            let above_minimum = guest.above_minimum.unwrap_or_default();
+            demand.sizes.insert(*vm, size + above_minimum);
+        }
+        if guest.is_starting {
+            demand.starting = demand.starting + guest.resources.untouched;
+        }
+        if let Some(above_minimum) = guest.above_minimum {
+            (sum.vms, sum.above_minimum) = (sum.vms + 1, sum.above_minimum + above_minimum);
+        }
+    }
+    for (vm, untouched) in arrivals {
+        all.untouched = all.untouched + untouched;
+        demand.starting = demand.starting + untouched;
+        demand.running.insert(vm);
+    }
+    demand.auto_ballooned = Some(sum);
+    (all, demand)
+}
+
+/// The memory that the configuration gives to a VM; `None` for a container.
+fn configured_size(listed: &GuestEntry) -> Option<Mib> {
+    let config = listed.last_config()?;
+    (listed.kind == GuestKind::Qemu).then(|| match config.is_pinned() {
+        true => config.memory,
+        false => config.memory_given(),
+    })
+}
+
 /// Whether a guest with these `resources` runs. Those of a container do not tell it.
 fn runs(layout: &Layout, vm: VmId, kind: GuestKind, resources: Unselected) -> bool {
     match kind {
@@ -110,7 +169,7 @@ fn runs(layout: &Layout, vm: VmId, kind: GuestKind, resources: Unselected) -> bo
 }
 
 /// The most that a guest can use according to its configuration. This counts if its process does not answer.
-pub(super) fn configured_maximum(listed: &GuestEntry) -> Unselected {
+fn configured_maximum(listed: &GuestEntry) -> Unselected {
     let config = listed.last_config().cloned().unwrap_or_default();
     Unselected {
         cores: config.cores_given(),

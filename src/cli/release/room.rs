@@ -2,29 +2,51 @@
 
 use crate::cli::status::read_state;
 use crate::cli::{etc_pve, words};
-use crate::commands::{Shortfall, offline, shortfall, sizes_in};
+use crate::commands::{account_without_daemon, offline};
+use vm_autoscale_cluster::{Mounted, OwnedConfig};
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::VmId;
+use vm_autoscale_model::{Mib, VmId, VmRef};
+use vm_autoscale_plans::released_size;
+
+/// The memory that the node lacks for the release of all `waiting` VMs, and few VMs whose stop or migration frees it.
+/// Blocks.
+fn shortfall(layout: &Layout, waiting: &[VmId]) -> Result<(Mib, Vec<VmRef>), String> {
+    let node = vm_autoscale_pve::node_name(layout).map_err(|e| e.to_string())?;
+    let (settings, _) = offline::settings_for_release(layout).map_err(|e| e.to_string())?;
+    let mut account = account_without_daemon(layout, &node, &settings)?;
+    let files = Mounted::new(layout.clone());
+    let read = |vm| OwnedConfig::read(&files, &node, vm).map_err(|e| e.to_string());
+    for vm in waiting {
+        account.commit(*vm, released_size(&read(*vm)?).unwrap_or_default());
+    }
+    let (lacks, to_move) = account.shortfall();
+    let named = |id| {
+        let config = read(id).map(|guest| guest.config).unwrap_or_default();
+        VmRef {
+            id,
+            kind: config.kind(),
+            name: config.name,
+            tags: config.tags,
+        }
+    };
+    Ok((lacks, to_move.into_iter().map(named).collect()))
+}
 
 /// Says what the `waiting` VMs lack, which VMs to stop or migrate, and who serves the waiting ones meanwhile.
 pub(super) fn advice(layout: &Layout, waiting: &[VmId], is_offline: bool) -> String {
     let state = read_state(layout).ok().filter(|_| !is_offline);
-    let (files, vms, sizes) = (layout.clone(), waiting.to_vec(), sizes_in(state.as_ref()));
-    let read = etc_pve::with_deadline(move || {
-        let node = vm_autoscale_pve::node_name(&files).map_err(|e| e.to_string())?;
-        let reserve = offline::reserve_memory(&files).map_err(|e| e.to_string())?;
-        shortfall(&files, &node, reserve, &sizes, &vms)
-    });
+    let (files, vms) = (layout.clone(), waiting.to_vec());
+    let read = etc_pve::with_deadline(move || shortfall(&files, &vms));
     let (subject, size, them) = match waiting {
-        [vm] => (format!("VM {vm} is"), "its owner's size", "it"),
+        [vm] => (format!("VM {vm} is"), "its configured size", "it"),
         _ => (
             format!("VMs {} are", words::ranges(waiting)),
-            "their owners' sizes",
+            "their configured sizes",
             "them",
         ),
     };
     let lack = match read.flatten() {
-        Ok(Shortfall { lacks, to_move }) if !to_move.is_empty() => {
+        Ok((lacks, to_move)) if !to_move.is_empty() => {
             let names = Vec::from_iter(to_move.iter().map(ToString::to_string)).join(", ");
             format!(
                 "the node lacks {lacks} of memory for {size}. Stop or migrate {names}, or other guests of that size"

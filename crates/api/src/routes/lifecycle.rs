@@ -3,11 +3,11 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use crate::SizesSet;
 use crate::answer::{ApiProblem, Cancelled};
 use crate::call::Call;
 use crate::fields::NoFields;
 use crate::route::{CPU, DaemonChecks, MEMORY, Needs, Output, Route};
-use crate::sizes::SizesSet;
 use vm_autoscale_model::{AdminLimits, Bound, Command, Cores, Mib, RequestedLimits, Resource};
 
 pub(super) fn routes() -> Vec<Route> {

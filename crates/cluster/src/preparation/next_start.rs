@@ -172,7 +172,7 @@ impl OwnedConfig {
         }
         next.with_pending = None;
         // A VM that its owner has broken alone is no matter of the agent.
-        let has_part = !record.options.is_empty() || start_fault(owners).is_none();
+        let has_part = !record.changes.options.is_empty() || start_fault(owners).is_none();
         let fault = vm_autoscale_pve::start_rules::refusal(&next).filter(|_| has_part);
         found.conflicts.extend(fault.map(Conflict::NoStart));
     }
@@ -189,7 +189,10 @@ impl OwnedConfig {
             self.set_by_agent("balloon").is_some(),
             self.has_staged(record, "memory"),
         );
-        if has_ceiling && record.options.contains_key("shares") && owners.is_auto_ballooned() {
+        if has_ceiling
+            && record.changes.options.contains_key("shares")
+            && owners.is_auto_ballooned()
+        {
             match owners.shares {
                 None => found.repairs.push(Repair::Shares),
                 Some(_) => found
@@ -218,11 +221,11 @@ impl OwnedConfig {
 
     /// The conflicts between a ceiling and the option that holds it back.
     fn ceiling_conflicts(&self, record: &Record, owners: &VmConfig) -> Vec<Conflict> {
-        let Some((before, ceiling)) = record.sizes else {
+        let Some((before, ceiling)) = record.changes.sizes else {
             return Vec::new();
         };
         let (max_vcpus, memory) = (owners.max_vcpus(), owners.memory);
-        let was_set = |name: &str| record.options.contains_key(name);
+        let was_set = |name: &str| record.changes.options.contains_key(name);
         let held_back = |option, size| Conflict::HeldBack { option, size };
         let conflicts = [
             (max_vcpus != ceiling.vcpus

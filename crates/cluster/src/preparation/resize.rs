@@ -5,8 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
-
+use super::record::{Changes, Layers, SizeChange};
 use super::{OwnedConfig, Record, Sizes, Values, own_pending};
 use crate::authorization::{Denied, read_config_text};
 use crate::baseline::is_between;
@@ -15,7 +14,7 @@ use crate::files::{FilesError, SharedFiles, facts_path};
 use vm_autoscale_host::clock;
 use vm_autoscale_model::report::{Resized, Rightsized};
 use vm_autoscale_model::{
-    Amount, GuestKind, Moment, NodeName, OwnerSettings, Resource, Setting, SizeOption, VmId,
+    Amount, GuestKind, NodeName, OwnerSettings, Resource, Setting, SizeOption, VmId,
 };
 use vm_autoscale_pve::advice::resize::{self as rules, size_of};
 use vm_autoscale_pve::config_file::ConfigLines;
@@ -64,27 +63,19 @@ pub struct ResizePlan {
     pub is_pending: bool,
     /// The owner's values of the resource.
     target: Values,
-    /// The record after the change.
-    record: Record,
+    /// The part of the record that the change replaces.
+    changes: Changes,
 }
 
-/// The owner's values of one resource.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Layers {
-    actual: Values,
-    plain: Values,
-}
-
-/// One change by `rightsize` or its undo.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Step {
-    at: Moment,
-    from: Amount,
-    to: Amount,
-    before: Layers,
-    after: Layers,
-    /// Whether this is the undo of a change. It only serves [`OwnedConfig::follow_rollback`].
-    is_undo: bool,
+/// The answer to a [`Resize`].
+#[derive(Debug, Clone)]
+pub enum ResizeOutcome {
+    /// The guest has the size already.
+    Unchanged,
+    /// The guest keeps its size, for this reason.
+    LeftOut(String),
+    /// The guest can get the size.
+    Change(Box<ResizePlan>),
 }
 
 /// What `rightsize` has changed in the guest `vm` of `node`, and its undo would take back. This waits for no missing file.
@@ -97,7 +88,7 @@ pub fn rightsized(
     vm: VmId,
 ) -> Result<Option<Rightsized>, Denied> {
     let stored = Record::read(files, vm)?;
-    let has_step = |resource| stored.step(resource).is_some();
+    let has_step = |resource| stored.size_change(resource).is_some();
     if stored.planned.is_none() && !Resource::ALL.into_iter().any(has_step) {
         return Ok(None);
     }
@@ -122,23 +113,15 @@ pub fn rightsized(
     Ok(Some(Rightsized { at, cpu, memory }))
 }
 
-impl Record {
-    /// The last change of `resource`, unless it is undone.
-    fn step(&self, resource: Resource) -> Option<&Step> {
-        let step = self.resized.as_ref()?.get(&resource)?;
-        (!step.is_undo).then_some(step)
-    }
-}
-
 impl OwnedConfig {
     /// Makes `record` describe the preparation at the size that the guest has. A rollback, or a revert of pending values,
     /// can have brought back the values from the other side of a change.
     pub(super) fn follow_rollback(&self, record: &mut Record) {
-        for (resource, step) in record.resized.clone().unwrap_or_default() {
+        for (resource, step) in record.changes.resized.clone() {
             let actual = self.layers(record, resource).actual;
             let mut sides = [step.before, step.after].into_iter();
             if let Some(side) = sides.find(|it| it.actual == actual && it.plain != actual) {
-                for (name, option) in &mut record.options {
+                for (name, option) in &mut record.changes.options {
                     if let Some(plain) = side.plain.get(name) {
                         option.before.clone_from(plain);
                     }
@@ -165,7 +148,7 @@ impl OwnedConfig {
                 Some(written) if written.is_overwritten => written.to.clone(),
                 _ => self.owners_value(name),
             };
-            let prepared = record.options.get(name);
+            let prepared = record.changes.options.get(name);
             let prepared = prepared.filter(|it| it.was_staged(value.as_deref()));
             let before = prepared.map_or_else(|| value.clone(), |it| it.before.clone());
             actual.insert(name.to_owned(), value);
@@ -188,8 +171,8 @@ impl OwnedConfig {
     }
 
     /// The last change of `resource`, unless somebody has set another size since.
-    fn last_step<'r>(&self, record: &'r Record, resource: Resource) -> Option<&'r Step> {
-        let step = record.step(resource)?;
+    fn last_step<'r>(&self, record: &'r Record, resource: Resource) -> Option<&'r SizeChange> {
+        let step = record.size_change(resource)?;
         let now = self.layers(record, resource);
         // A later `prepare` can add to the balloon what its ceiling costs the guest.
         (now.plain == step.after.plain || self.size(&now.actual, resource) == Some(step.to))
@@ -227,7 +210,7 @@ impl OwnedConfig {
     }
 
     /// The values from before `step`, for a guest that has `now`.
-    fn before(&self, step: &Step, now: &Layers, limits: &ResizeLimits) -> Layers {
+    fn before(&self, step: &SizeChange, now: &Layers, limits: &ResizeLimits) -> Layers {
         if *now == step.after {
             return step.before.clone();
         }
@@ -245,7 +228,7 @@ impl OwnedConfig {
         self.following(now, plain, size, limits)
     }
 
-    /// Plans `order`. The result is `None` if there is nothing to do, and a reason if the guest is left out.
+    /// Plans `order`.
     ///
     /// # Errors
     /// The record cannot be read.
@@ -254,18 +237,20 @@ impl OwnedConfig {
         files: &impl SharedFiles,
         order: Resize,
         limits: &ResizeLimits,
-    ) -> Result<Result<Option<ResizePlan>, String>, FilesError> {
+    ) -> Result<ResizeOutcome, FilesError> {
         let (stored, prepared) = (self.record(files)?, self.preparation(files)?);
-        Ok(self.plan(stored, &prepared, order, limits))
+        let planned = self.plan(stored, &prepared, order, limits);
+        Ok(planned.unwrap_or_else(ResizeOutcome::LeftOut))
     }
 
+    /// An error is the reason why the guest is left out.
     fn plan(
         &self,
         stored: Record,
         prepared: &Record,
         order: Resize,
         limits: &ResizeLimits,
-    ) -> Result<Option<ResizePlan>, String> {
+    ) -> Result<ResizeOutcome, String> {
         let resource = order.resource();
         let now = self.layers(prepared, resource);
         let (last, from) = (
@@ -273,20 +258,20 @@ impl OwnedConfig {
             self.size(&now.actual, resource),
         );
         let new = match (order, last) {
-            (Resize::To(size), _) if Some(size) == from => return Ok(None),
+            (Resize::To(size), _) if Some(size) == from => return Ok(ResizeOutcome::Unchanged),
             (Resize::To(size), _) => {
                 self.check_resizable(prepared, resource)?;
                 self.following(&now, self.resized(&now.plain, size, None), size, limits)
             }
             (Resize::Undo(_), Some(step)) => self.before(step, &now, limits),
             (Resize::Undo(_), None) => {
-                let step = prepared.step(resource);
+                let step = prepared.size_change(resource);
                 return match step.filter(|step| Some(step.from) != from) {
                     Some(step) => Err(format!(
                         "its size was changed after rightsize; before, it was {}",
                         step.from
                     )),
-                    None => Ok(None),
+                    None => Ok(ResizeOutcome::Unchanged),
                 };
             }
         };
@@ -295,7 +280,7 @@ impl OwnedConfig {
             .zip(size_of(&target.owner_settings(), resource))
             .ok_or("it has all CPUs of its node")?;
         if new.actual == now.actual {
-            return Ok(None);
+            return Ok(ResizeOutcome::Unchanged);
         }
         let obstacle = target.size_problem.clone().or_else(|| match order {
             Resize::To(_) => rules::doubt((&was, &target), resource, &limits.places),
@@ -306,29 +291,26 @@ impl OwnedConfig {
         }
 
         let mut record = stored;
-        record.planned = None;
         self.update_preparation(&mut record, prepared, &new);
-        if !prepared.options.is_empty() {
-            record.is_undone = false;
+        if !prepared.changes.options.is_empty() {
+            record.changes.is_undone = false;
             self.update_sizes(&mut record, &new, resource);
         }
-        // A size that the guest has never had is none to come back to.
+        // The undo skips a size that was never active.
         let unused = last.filter(|_| self.is_staged(prepared, resource));
         let is_undo = matches!(order, Resize::Undo(_)) || unused.is_some_and(|it| it.from == to);
         let unused = unused.filter(|_| !is_undo);
-        let step = Step {
-            at: clock::now(),
+        let step = SizeChange {
+            at: self.at,
             from: unused.map_or(from, |step| step.from),
             to,
             before: unused.map_or_else(|| now.clone(), |step| self.before(step, &now, limits)),
             after: new.clone(),
             is_undo,
         };
-        record
-            .resized
-            .get_or_insert_default()
-            .insert(resource, step);
-        Ok(Some(self.plan_for((from, to), new.actual, record)))
+        record.changes.resized.insert(resource, step);
+        let plan = self.plan_for((from, to), new.actual, record.changes);
+        Ok(ResizeOutcome::Change(Box::new(plan)))
     }
 
     fn check_resizable(&self, record: &Record, resource: Resource) -> Result<(), String> {
@@ -354,10 +336,11 @@ impl OwnedConfig {
     fn update_preparation(&self, record: &mut Record, prepared: &Record, new: &Layers) {
         for ((name, actual), plain) in new.actual.iter().zip(new.plain.values()) {
             if actual != plain || self.has_staged(prepared, name) {
-                let option = record.options.entry(name.clone()).or_default();
+                let option = record.changes.options.entry(name.clone()).or_default();
                 option.before.clone_from(plain);
                 option.staged.extend(actual.clone());
-            } else if let Some((option, value)) = record.options.get_mut(name).zip(actual.as_ref())
+            } else if let Some((option, value)) =
+                record.changes.options.get_mut(name).zip(actual.as_ref())
             {
                 // An earlier `prepare` can have had the same value.
                 option.staged.remove(value);
@@ -366,7 +349,7 @@ impl OwnedConfig {
     }
 
     fn update_sizes(&self, record: &mut Record, new: &Layers, resource: Resource) {
-        if let Some((base, ceiling)) = &mut record.sizes {
+        if let Some((base, ceiling)) = &mut record.changes.sizes {
             let plain = Sizes::of(&self.with_values(&new.plain).owner_settings());
             let actual = self.with_values(&new.actual);
             match resource {
@@ -377,7 +360,12 @@ impl OwnedConfig {
     }
 
     /// The plan that gives the owner the values `target`.
-    fn plan_for(&self, (from, to): (Amount, Amount), target: Values, record: Record) -> ResizePlan {
+    fn plan_for(
+        &self,
+        (from, to): (Amount, Amount),
+        target: Values,
+        changes: Changes,
+    ) -> ResizePlan {
         let (resource, lines) = (to.resource(), ConfigLines::new(&self.text));
         let wanted = self.with_values(&target);
         let active = |name: &str| lines.active(name).map(str::to_owned);
@@ -409,7 +397,7 @@ impl OwnedConfig {
             live,
             is_pending: self.config.kind() == GuestKind::Qemu && size != Some(to),
             target,
-            record,
+            changes,
         }
     }
 
@@ -465,8 +453,7 @@ impl OwnedConfig {
     /// The record cannot be read or written. The guest must not be changed.
     pub fn begin_resize(&self, files: &impl SharedFiles, plan: &ResizePlan) -> Result<(), Denied> {
         let mut intent = self.record(files)?;
-        intent.resized.get_or_insert_default();
-        intent.planned = Some((plan.target.clone(), Box::new(plan.record.clone())));
+        intent.planned = Some((plan.target.clone(), plan.changes.clone()));
         self.note_written(&mut intent, plan);
         Ok(intent.write(files, self.vm)?)
     }
@@ -525,7 +512,8 @@ impl OwnedConfig {
                 facts.write(files, self.vm)?;
             }
         }
-        let mut record = plan.record.clone();
+        let mut record = self.record(files)?;
+        (record.changes, record.planned) = (plan.changes.clone(), None);
         self.note_written(&mut record, plan);
         Ok(record.write(files, self.vm)?)
     }

@@ -34,7 +34,10 @@ impl OwnedConfig {
             return self.owner;
         }
         let is = self.config.next_of_owner(&self.owner).owner_settings();
-        let own = self.preparation(files).ok().and_then(|record| record.sizes);
+        let own = self
+            .preparation(files)
+            .ok()
+            .and_then(|record| record.changes.sizes);
         // A VM from the same template that was never prepared does not have these options.
         let holds_vcpus = own.is_some() || is.vcpus.is_some();
         let holds_memory = own.is_some() || is.shares == Some(0);
@@ -73,7 +76,7 @@ impl OwnedConfig {
             .filter_map(|vm| Record::read(files, vm).ok());
         records
             .filter(|it| it.created == Some(created))
-            .filter_map(|it| it.sizes)
+            .filter_map(|record| record.changes.sizes)
             .collect()
     }
 

@@ -30,7 +30,9 @@ pub(crate) fn overwrite_undo(
     // A record that cannot be used must not stop a change.
     let mut record = Record::read(files, vm).unwrap_or_default();
     let mut names = own_pending(&record, config, text);
-    names.retain(|name| record.has_orders() && options.iter().any(|(option, _)| option == name));
+    names.retain(|name| {
+        record.has_values_of_commands() && options.iter().any(|(option, _)| option == name)
+    });
     for (name, written) in &mut record.written {
         written.is_overwritten |= names.contains(name);
     }
@@ -45,18 +47,20 @@ impl OwnedConfig {
     /// have had other sizes at the time of the snapshot.
     pub(super) fn is_prepared_again(&self, record: &Record) -> bool {
         let is_back = |name: &String| {
-            let holds =
-                |(option, of): &(&str, &str)| name == option && record.options.contains_key(*of);
+            let holds = |(option, of): &(&str, &str)| {
+                name == option && record.changes.options.contains_key(*of)
+            };
             self.has_staged(record, name)
                 || HOLDING.iter().any(holds) && self.owners_value(name).is_some()
         };
-        record.written.values().all(|it| !it.is_overwritten) && record.options.keys().all(is_back)
+        record.written.values().all(|it| !it.is_overwritten)
+            && record.changes.options.keys().all(is_back)
     }
 
     /// The earlier values of the options that still have a value of `prepare`, and the names of all options.
     fn earlier_values(&self, record: &Record) -> (Values, Undone) {
         let (mut values, mut kept) = (Values::new(), Vec::new());
-        for (name, prepared) in &record.options {
+        for (name, prepared) in &record.changes.options {
             match self.owners_value(name) {
                 value if value == prepared.before => {}
                 _ if self.has_staged(record, name)
@@ -67,7 +71,9 @@ impl OwnedConfig {
                 _ => kept.push(name.clone()),
             }
         }
-        let args = self.owners_value("args").filter(|_| record.deflate_on_oom);
+        let args = self
+            .owners_value("args")
+            .filter(|_| record.changes.deflate_on_oom);
         if let Some(rest) = args.as_deref().and_then(deflation::removed_from) {
             values.insert("args".to_owned(), (!rest.is_empty()).then_some(rest));
         }
@@ -80,6 +86,7 @@ impl OwnedConfig {
         let number = |value: Option<&str>| value?.parse::<u64>().ok();
         let earlier = |of: &str, default: u64| {
             let option = record
+                .changes
                 .options
                 .get(of)
                 .filter(|_| self.has_staged(record, of))?;
@@ -115,7 +122,7 @@ impl OwnedConfig {
     pub fn undo(&self, files: &impl SharedFiles, runs: bool) -> Result<Undone, Denied> {
         let mut record = self.preparation(files)?;
         let (values, undone) = self.earlier_values(&record);
-        if record.options.is_empty() && !record.deflate_on_oom {
+        if record.changes.options.is_empty() && !record.changes.deflate_on_oom {
             return Ok(undone);
         }
         // These values make no difference to the running QEMU. If the agent has grown the guest to its ceiling, a release
@@ -131,7 +138,7 @@ impl OwnedConfig {
             }
             _ => false,
         };
-        record.is_undone = true;
+        record.changes.is_undone = true;
         self.write_values(files, &mut record, &values, |name| !runs || is_idle(name))?;
         Ok(undone)
     }
@@ -146,7 +153,7 @@ impl OwnedConfig {
         let pending = own_pending(&record, &self.config, &self.text);
         let left = self.agents_options();
         let is_replaced = |option: &SizeOption| pending.iter().any(|name| name == option.name());
-        if record.has_orders() && !left.is_empty() && left.iter().all(is_replaced) {
+        if record.has_values_of_commands() && !left.is_empty() && left.iter().all(is_replaced) {
             self.replace(files, &with_line(&self.text, None))?;
             VmFacts::remove(files, self.vm)?;
         }

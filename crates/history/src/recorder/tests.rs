@@ -63,6 +63,7 @@ fn decision(after: Duration, cpu: Option<f64>, memory: Option<f64>) -> (Snapshot
         recommended: Vec::new(),
         full: None,
         memory_promised: Mib::ZERO,
+        account: Ok(Default::default()),
         room: None,
         at: snapshot.at,
         changes: Vec::new(),

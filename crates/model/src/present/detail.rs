@@ -26,7 +26,7 @@ pub const RELEASE_REPLACED: &str = "a newer release command replaced this one";
 
 /// The state of a release for which the node `lacks` memory. Users of the guest read it, so it names no other guest.
 pub fn release_lacks_memory(lacks: Mib) -> String {
-    format!("the node lacks {lacks} of memory for the owner's size")
+    format!("the node lacks {lacks} of memory for the configured size")
 }
 
 /// The reason why a command is refused during the release of its guest.

@@ -13,8 +13,7 @@ use crate::other_guests::{self, OtherGuest, OtherReading};
 use crate::reader::{Depth, Numbers, Reader};
 use crate::workers::Results;
 use vm_autoscale_model::{
-    AutoBallooned, Boundary, HostView, MemoryDemand, OtherNode, Power, Reading, Source, Unselected,
-    VmId, VmView,
+    Boundary, HostView, MemoryDemand, OtherNode, Power, Reading, Source, Unselected, VmId, VmView,
 };
 use vm_autoscale_pve::VmConfig;
 
@@ -138,39 +137,11 @@ impl Observer {
         latest.extend(read.late.into_iter().chain(read.prompt));
         let resources = |(vm, listed): &(VmId, GuestEntry)| {
             let known = latest.get(vm).copied();
-            (
-                *vm,
-                known.unwrap_or_else(|| OtherReading {
-                    resources: other_guests::configured_maximum(listed),
-                    ..OtherReading::default()
-                }),
-            )
+            (*vm, known.unwrap_or_else(|| OtherReading::late(listed)))
         };
         self.other_resources = others.iter().map(resources).collect();
-
-        let (mut all, mut demand) = (Unselected::default(), MemoryDemand::default());
-        let mut sum = AutoBallooned {
-            target: self.ballooning_target,
-            ..AutoBallooned::default()
-        };
-        for (vm, guest) in &self.other_resources {
-            all.cores = all.cores + guest.resources.cores;
-            all.untouched = all.untouched + guest.resources.untouched;
-            demand.running.extend(guest.runs.then_some(*vm));
-            if guest.is_starting {
-                demand.starting = demand.starting + guest.resources.untouched;
-            }
-            if let Some(above_minimum) = guest.above_minimum {
-                (sum.vms, sum.above_minimum) = (sum.vms + 1, sum.above_minimum + above_minimum);
-            }
-        }
-        for (vm, untouched) in self.arrivals.read(&self.layout, &self.node, &self.listed) {
-            all.untouched = all.untouched + untouched;
-            demand.starting = demand.starting + untouched;
-            demand.running.insert(vm);
-        }
-        demand.auto_ballooned = Some(sum);
-        (all, demand)
+        let arrivals = self.arrivals.read(&self.layout, &self.node, &self.listed);
+        other_guests::sum(&self.other_resources, arrivals, self.ballooning_target)
     }
 
     /// Queries the monitors of all running VMs that are due.

@@ -69,6 +69,7 @@ impl Life {
                 by_hand: Vec::new(),
                 full: None,
                 memory_promised: vm_autoscale_model::Mib::ZERO,
+                account: Ok(Default::default()),
                 room: None,
                 verdicts: self.verdicts(),
             };

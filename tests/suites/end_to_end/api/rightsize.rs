@@ -110,6 +110,27 @@ fn a_vm_with_hotplug_grows_at_once_and_shrinks_with_its_power_cycle() {
 }
 
 #[test]
+fn a_running_vm_gets_no_memory_that_another_vm_has_not_touched_yet() {
+    let prepared = plain(101).memory(12288).balloon(2048).set("shares", 0);
+    let vms = [prepared, plain(102).memory(12288)].map(|vm| vm.tags(""));
+    let node = Node::shaped(|scenario| scenario.node.memory_mib = 20 * 1024, vms);
+    node.write_config("check_interval: 1s\n");
+    let (before, daemon) = (node.conf(101), node.daemon());
+    daemon.eventually("the agent decides", |state| state["vms"].is_array());
+    for dry_run in [true, false] {
+        let order = json!({"memory": 10240, "dry_run": dry_run});
+        let answer = done(&node, "POST", VM, order);
+        let why = answer["left_out"][0]["why"].as_str();
+        assert!(why.is_some_and(|why| why.contains("lacks")), "{answer}");
+    }
+    assert_eq!(node.conf(101), before);
+
+    node.qm(["stop", "102"]).succeeded();
+    let answer = done(&node, "POST", VM, json!({"memory": 10240}));
+    assert_eq!(answer["memory"], change(2048, 10240, false), "{answer}");
+}
+
+#[test]
 fn a_release_restores_the_new_size_of_a_reduced_vm_before_and_after_its_power_cycle() {
     let node = Node::with([101, 102].map(plain));
     node.write_config(REDUCES);

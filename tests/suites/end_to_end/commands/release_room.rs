@@ -80,6 +80,26 @@ fn a_release_leaves_the_room_that_was_made_for_a_start() {
 }
 
 #[test]
+fn a_release_leaves_the_memory_of_a_vm_that_is_migrating_in() {
+    let (node, daemon) = packed();
+    let arriving = Vm::new(120).tags("").without("balloon").memory(OWN / 2);
+    node.place_on("pve2", arriving.uses_memory(1500.0));
+    node.control(&Command::Incoming {
+        vm: 120,
+        mib_per_s: 1.0,
+        balloon_mib: None,
+    });
+    eventually("the migration has begun", || {
+        node.path("sys/fs/cgroup/qemu.slice/120.scope").exists()
+    });
+    let waits = "VM 101 is not released yet: the node lacks ";
+    says(&node.agent(["release", "101"]), waits);
+    daemon.stop();
+    says(&node.agent(["release", "101", "--offline"]), waits);
+    assert!(node.vm(101).balloon_target_mib < OWN);
+}
+
+#[test]
 fn a_release_without_the_agent_leaves_the_rest_to_the_next_agent() {
     let (node, daemon) = packed();
     daemon.stop();

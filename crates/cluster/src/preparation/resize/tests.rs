@@ -125,7 +125,11 @@ impl Files {
     }
 
     fn plan(&self, order: Resize) -> Result<Option<ResizePlan>, String> {
-        self.guest().plan_resize(self, order, &limits()).unwrap()
+        match self.guest().plan_resize(self, order, &limits()).unwrap() {
+            ResizeOutcome::Unchanged => Ok(None),
+            ResizeOutcome::LeftOut(why) => Err(why),
+            ResizeOutcome::Change(plan) => Ok(Some(*plan)),
+        }
     }
 
     fn resize(&self, order: Resize) -> Result<(), Denied> {
@@ -450,7 +454,7 @@ fn a_record_of_0_2_0_is_extended_and_stays_readable_for_that_release() {
     let record = r#"{"uuid":null,"uid":null,"deflate_on_oom":false,"format":1,"options":{
         "balloon":{"before":null,"staged":["4096"]},"memory":{"before":"4096","staged":["6144"]},
         "shares":{"before":null,"staged":["0"]}}}"#;
-    let path = super::super::path(vm());
+    let path = super::super::record::path(vm());
     files.replace(&path, record).unwrap();
     files.resize(SMALLER).unwrap();
     let stored = files.read(&path).unwrap().unwrap();
@@ -463,4 +467,25 @@ fn a_record_of_0_2_0_is_extended_and_stays_readable_for_that_release() {
     files.apply(Event::UndoPrepare);
     files.power_cycle();
     assert_eq!(files.guest().text, PLAIN.replace("4096", "2048"));
+}
+
+#[test]
+fn a_change_that_0_3_0_left_planned_applies_once_the_guest_has_its_values() {
+    let (done, files) = (Files::with(PLAIN), Files::with(PLAIN));
+    done.resize(SMALLER).unwrap();
+    let path = super::super::record::path(vm());
+    let after: serde_json::Value =
+        serde_json::from_str(&done.read(&path).unwrap().unwrap()).unwrap();
+    // That release nested a whole record, and marked the command with an empty `resized`.
+    let values = &after["resized"]["memory"]["after"]["actual"];
+    let killed = serde_json::json!({
+        "uuid": null, "uid": null, "options": {}, "deflate_on_oom": false, "format": 1,
+        "written": after["written"], "resized": {}, "planned": [values, after],
+    });
+    files.replace(&path, &killed.to_string()).unwrap();
+    assert_eq!(files.rightsized(), None);
+    files.qm_set(&[("memory", "2048".to_owned())]);
+    assert_eq!(files.rightsized(), done.rightsized());
+    files.apply(Event::UndoRightsize);
+    assert_eq!(files.guest().text, PLAIN);
 }

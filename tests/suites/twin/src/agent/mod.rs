@@ -10,19 +10,24 @@ mod observe;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vm_autoscale_cluster::{AgentReport, AppliedChange, Member, Round};
+use vm_autoscale_cluster::{AgentReport, AppliedChange, Member, Resize, Round};
 use vm_autoscale_decide::{Learned, plan};
 use vm_autoscale_model::ticks::{Runner, Schedule};
 use vm_autoscale_model::{
-    Candidate, ChangeResult, ClusterFindings, Hold, Pause, RoomRequest, Settings, Share, Shrink,
+    Actor, Amount, Candidate, ChangeResult, ClusterFindings, Hold, MemoryAccount, Mib, Pause,
+    Resource, Settings, Share, Shrink,
 };
 use vm_autoscale_observe::Readings;
+use vm_autoscale_plans::{
+    HeldMemory, Prepare, PrepareOrder, Refusal, Release, Rightsize, UndoPrepare, memory_at_start,
+};
 use vm_autoscale_pve::ladder::ModuleLimits;
 
 use crate::day::{Command, Trouble};
 use crate::judge::Judge;
 use crate::world::{Vm, World, moment, node, vm_id};
 use act::Executor;
+use commands::CommandRun;
 use observe::Observer;
 
 const CPUS: u32 = 64;
@@ -40,8 +45,8 @@ const NOTABLE: i64 = 192;
 /// The seconds after a write to /etc/pve in which each tick has a round of the cluster. An edit settles within them.
 const ROUNDS_FOR: u32 = 40;
 
-/// The seconds for which `make-room` holds the memory.
-const HOLDS_ROOM: u32 = 300;
+/// The seconds between two attempts of a release for which the node lacks memory.
+const RELEASES_AGAIN: u32 = 60;
 
 fn span(seconds: u32) -> Duration {
     Duration::from_secs(seconds.into())
@@ -59,8 +64,13 @@ struct Process {
     executor: Executor,
     member: Member,
     notes: Vec<AppliedChange>,
-    /// The requests of `make-room`, each with its second.
-    room: Vec<(RoomRequest, u32)>,
+    held: HeldMemory,
+    /// The account of the last decision, with its second.
+    account: Option<(u32, Result<MemoryAccount, String>)>,
+    /// Whether a command waits for the account of a new decision.
+    awaits_account: bool,
+    /// The second of the next attempt of each release for which the node has lacked memory.
+    retries: BTreeMap<u32, u32>,
     /// The file of each VM at the last check of its next start, and whether it had offline modules.
     next_starts: BTreeMap<u32, (String, bool)>,
     /// The number of rounds, and the findings of the last one.
@@ -68,6 +78,52 @@ struct Process {
 }
 
 impl Process {
+    /// Runs a command that changes the guest `id`.
+    fn run_command(
+        &mut self,
+        world: &mut World<'_>,
+        settings: &Settings,
+        id: u32,
+        command: Command,
+    ) -> Result<(), Refusal> {
+        let (vm, account) = (vm_id(id), self.account.as_ref());
+        let account = account.filter(|(at, _)| at + 1 >= world.now);
+        let mut run = CommandRun {
+            world,
+            id,
+            executor: &mut self.executor,
+            settings,
+            held: &mut self.held,
+            account: account.map(|(_, account)| account),
+        };
+        let size = match command {
+            Command::MakeRoom => unreachable!("it changes no guest"),
+            Command::Manage => return Ok(commands::manage(world, id)?),
+            Command::Release => return run.run(Release::new(vm, Actor::Root, false)).map(drop),
+            Command::Undo => return run.run(UndoPrepare::new(vm, true)).map(drop),
+            Command::Prepare { deflate_on_oom } => {
+                let order = PrepareOrder {
+                    vm,
+                    deflate_on_oom,
+                    only_needed: false,
+                    limits: Default::default(),
+                };
+                return run.run(Prepare::new(order, false)).map(drop);
+            }
+            Command::Rightsize(size) => Some(size),
+            Command::UndoRightsize => None,
+        };
+        let order = size.map_or(Resize::Undo(Resource::Memory), |size| {
+            Resize::To(Amount::Memory(Mib(size as u64)))
+        });
+        let set = run.run(Rightsize::new(vm, [order], false))?.set;
+        if !set.done {
+            return Err(format!("left out: {:?}", set.left_out).into());
+        }
+        world.record_rightsize(id, size);
+        Ok(())
+    }
+
     /// Repairs the agent's values in the files that have changed.
     fn check_next_starts(&mut self, world: &mut World<'_>) {
         for guest in &world.day.guests {
@@ -169,7 +225,10 @@ impl Agent {
             executor: Executor::default(),
             member: Member::new(node()),
             notes: Vec::new(),
-            room: Vec::new(),
+            held: HeldMemory::default(),
+            account: None,
+            awaits_account: false,
+            retries: BTreeMap::new(),
             next_starts: BTreeMap::new(),
             rounds: Default::default(),
         });
@@ -181,7 +240,7 @@ impl Agent {
             judge.watch_commands(world, |world| self.run_commands(&mut process, world));
         }
         let has_slot = |is_urgent| process.executor.slots.has_slot(is_urgent);
-        if process.schedule.is_due(span(now), has_slot) {
+        if process.awaits_account || process.schedule.is_due(span(now), has_slot) {
             self.tick(&mut process, world);
             let at_once = process.executor.advance(world);
             at_once
@@ -204,7 +263,7 @@ impl Agent {
         let calm = world.now - world.stirred.max(world.pressed).max(self.last_change);
         if world.has(Trouble::AgentDown) {
             u32::MAX
-        } else if self.process.is_none()
+        } else if (self.process.as_ref()).is_none_or(|process| process.awaits_account)
             || calm <= LIVELY
             || (world.available() - available).abs() >= NOTABLE
         {
@@ -220,15 +279,7 @@ impl Agent {
         let now = world.now;
         let changes = |vm| process.executor.running_changes(vm);
         let mut readings = process.observer.read(world, &self.settings, changes);
-        let is_open = |request: &RoomRequest| {
-            request
-                .vm
-                .is_some_and(|vm| world.vm(vm.get()).qemu.is_none())
-        };
-        process
-            .room
-            .retain(|(request, at)| now - at < HOLDS_ROOM && is_open(request));
-        readings.added.room_requests = process.room.iter().map(|(request, _)| *request).collect();
+        process.held.fill_in(&mut readings, span(now));
         let mut findings = self.cluster_round(process, world, &readings);
         findings.by_hand.append(&mut process.executor.edits);
         findings.pause = world
@@ -244,6 +295,7 @@ impl Agent {
         }
         let snapshot = readings.assemble(findings);
         let mut plan = plan(&snapshot, &mut self.learned, &self.settings, snapshot.at);
+        process.account = Some((now, plan.account.clone().map_err(|why| why.to_string())));
         process
             .schedule
             .begin_changes(&mut plan, &mut process.executor);
@@ -325,67 +377,64 @@ impl Agent {
 
     /// Runs the commands whose guests are free. A release waits for its guest, and any other command is tried once.
     fn run_commands(&mut self, process: &mut Process, world: &mut World<'_>) {
-        let executor = &mut process.executor;
-        executor.reserved.clear();
-        let held = process.room.iter().map(|(it, _)| it.memory.0 as i64).sum();
+        process.executor.reserved.clear();
+        process.awaits_account = false;
+        let mut waiting = Vec::new();
         for (id, command) in std::mem::take(&mut self.orders) {
-            let vm = vm_id(id);
-            let is_busy =
-                executor.is_changing(vm) || process.notes.iter().any(|it| it.done.change.vm == vm);
+            let (vm, now, executor) = (vm_id(id), world.now, &process.executor);
+            let is_release = command == Command::Release;
+            let is_busy = executor.is_changing(vm)
+                || executor.is_reserved(vm)
+                || waiting.contains(&id)
+                || process.notes.iter().any(|note| note.done.change.vm == vm);
             let obstacle = world
                 .obstacle(id)
                 .or(world.has(Trouble::FailingQm).then_some("qm fails"));
             let done = match (command, obstacle) {
                 _ if !world.vm(id).is_here() => continue,
                 (Command::MakeRoom, _) => {
-                    let memory = world.vm(id).config.next().memory;
-                    process.room.push((
-                        RoomRequest {
-                            memory,
-                            vm: Some(vm),
-                        },
-                        world.now,
-                    ));
+                    let memory = memory_at_start(&world.vm(id).config);
+                    process.held.hold_for_start(Some(vm), memory, span(now));
                     Ok(())
                 }
-                _ if is_busy || executor.is_reserved(vm) => {
-                    self.orders.push((id, command));
-                    executor
-                        .reserved
-                        .extend((command == Command::Release).then_some(vm));
-                    continue;
-                }
-                (Command::Release, None) if !commands::has_room_for_release(world, id, held) => {
+                // A release that waits for memory leaves its guest to the ticks.
+                _ if is_release && process.retries.get(&id).is_some_and(|at| now < *at) => {
                     self.orders.push((id, command));
                     continue;
                 }
-                (_, Some(why)) => Err(why.to_owned()),
-                (Command::Manage, _) => commands::manage(world, id),
-                (Command::Release, _) => commands::release(executor, world, id),
-                (Command::Prepare { deflate_on_oom }, _) => {
-                    commands::prepare(executor, world, &self.settings, id, deflate_on_oom)
+                _ if is_busy => {
+                    self.orders.push((id, command));
+                    process.executor.reserved.extend(is_release.then_some(vm));
+                    continue;
                 }
-                (Command::Undo, _) => commands::undo(world, id),
-                (Command::Rightsize(mib), _) => {
-                    world.rightsize(id, Some(mib)).ok_or("left out".to_owned())
-                }
-                (Command::UndoRightsize, _) => {
-                    world.rightsize(id, None).ok_or("left out".to_owned())
-                }
+                (_, Some(why)) => Err(why.to_owned().into()),
+                (_, None) => process.run_command(world, &self.settings, id, command),
             };
-            if command == Command::Release {
-                if done.is_err() {
-                    self.orders.push((id, command));
-                    executor.reserved.insert(vm);
+            match &done {
+                Err(Refusal::Needs(_)) => {
+                    process.awaits_account = true;
+                    waiting.push(id);
+                    process.executor.reserved.extend(is_release.then_some(vm));
+                }
+                Err(Refusal::LacksMemory(_)) => {
+                    process.retries.insert(id, now + RELEASES_AGAIN);
+                }
+                Err(_) if is_release => {
+                    process.executor.reserved.insert(vm);
+                }
+                _ => {
+                    if is_release {
+                        self.learned.retain(|other| other != vm);
+                    }
+                    world.read_config(id);
+                    process.observer.changed(id);
+                    self.last_change = now;
+                    self.log
+                        .push((now, format!("VM {id}: {command:?}: {done:?}")));
                     continue;
                 }
-                self.learned.retain(|other| other != vm);
             }
-            world.read_config(id);
-            process.observer.changed(id);
-            self.last_change = world.now;
-            self.log
-                .push((world.now, format!("VM {id}: {command:?}: {done:?}")));
+            self.orders.push((id, command));
         }
     }
 }

@@ -2,6 +2,8 @@
 
 mod container;
 
+pub(super) use container::container_readings;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -12,9 +14,10 @@ use vm_autoscale_model::ticks::{
 };
 use vm_autoscale_model::{
     Capabilities, Cores, CpuSample, CpuUsage, HostView, Limits, Loans, MemoryDemand, MemoryNeed,
-    Mib, Power, Reading, RunningChange, Selection, Settings, Source, Unselected, VmId, VmView,
+    Mib, Moment, Power, Reading, RunningChange, Selection, Settings, Source, Unselected, VmId,
+    VmView,
 };
-use vm_autoscale_observe::{DaemonInputs, Readings};
+use vm_autoscale_observe::{DaemonInputs, Readings, VmReadings};
 use vm_autoscale_pve::qmp::{Answers, Balloon, GuestStats, MemorySize};
 use vm_autoscale_pve::{Running, TargetSize, capabilities};
 
@@ -199,6 +202,10 @@ fn add_other(host: &mut HostView, unselected: &mut Unselected, vm: &Vm<'_>, qemu
     unselected.cores = unselected.cores + Cores::whole(qemu.vcpus);
     unselected.untouched = unselected.untouched + untouched;
     demand.running.insert(vm_id(vm.guest.id));
+    if !arrives {
+        let size = config.memory_given();
+        demand.sizes.insert(vm_id(vm.guest.id), size);
+    }
     if arrives || span(uptime) < VmView::LONGEST_BOOT {
         demand.starting = demand.starting + untouched;
     }
@@ -351,24 +358,7 @@ fn outline(vm: &Vm<'_>, qemu: &Qemu, reports: bool, settings: &Settings) -> VmVi
     let (config, mut view) = (&vm.config, stopped(vm));
     view.power = Power::Running;
     let now = moment(0);
-    let base = if qemu.has_modules { 1024 } else { qemu.memory };
-    let answers = Answers {
-        balloon: Ok(Some(Balloon {
-            actual: mib(qemu.actual),
-            max_mem: Some(mib(qemu.memory)),
-        })),
-        guest_stats: Ok(Some(GuestStats {
-            last_update: reports.then_some(now),
-            total: Some(mib(qemu.actual)),
-            ..GuestStats::default()
-        })),
-        memory: Ok(MemorySize {
-            base: mib(base),
-            plugged: mib(qemu.memory - base),
-        }),
-        cut_off: None,
-        ..Answers::timed_out()
-    };
+    let answers = answers(qemu, reports.then_some(now), None);
     let running = Running {
         answers: Ok(&answers),
         vcpus: Some(qemu.vcpus),
@@ -386,4 +376,43 @@ fn outline(vm: &Vm<'_>, qemu: &Qemu, reports: bool, settings: &Settings) -> VmVi
     };
     view.can = capabilities(config, Some(running), wish);
     view
+}
+
+/// The answers of the monitor of `qemu`, whose guest has reported its `available` memory at the time of the `last_update`.
+fn answers(qemu: &Qemu, last_update: Option<Moment>, available: Option<Mib>) -> Answers {
+    let base = if qemu.has_modules { 1024 } else { qemu.memory };
+    Answers {
+        balloon: Ok(Some(Balloon {
+            actual: mib(qemu.actual),
+            max_mem: Some(mib(qemu.memory)),
+        })),
+        guest_stats: Ok(Some(GuestStats {
+            last_update,
+            available,
+            total: Some(mib(qemu.actual)),
+            ..GuestStats::default()
+        })),
+        memory: Ok(MemorySize {
+            base: mib(base),
+            plugged: mib(qemu.memory - base),
+        }),
+        cut_off: None,
+        ..Answers::timed_out()
+    }
+}
+
+/// The readings of a VM for a command.
+pub(super) fn vm_readings(world: &World<'_>, id: u32) -> VmReadings {
+    let qemu = world.vm(id).qemu.as_ref();
+    let answers = qemu.map(|qemu| {
+        let (at, need) = qemu.statistics.map(|last| (last.at, last.need)).unzip();
+        let available = need.map(|need| mib(qemu.actual - need));
+        Ok(answers(qemu, at.map(moment), available))
+    });
+    VmReadings {
+        at: moment(world.now),
+        answers,
+        vcpus: qemu.map(|qemu| qemu.vcpus),
+        deflates_on_oom: qemu.is_some_and(|qemu| qemu.deflates_on_oom),
+    }
 }

@@ -3,12 +3,12 @@
 mod cluster;
 mod container;
 mod events;
+#[path = "../../../../models/files_in_memory.rs"]
 mod files;
 mod programs;
 mod qemu;
 mod qm;
 mod rest;
-mod rightsize;
 
 use vm_autoscale_model::{Moment, NodeName, VmId};
 use vm_autoscale_pve::VmConfig;

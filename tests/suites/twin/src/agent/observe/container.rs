@@ -7,6 +7,7 @@ use vm_autoscale_model::{
     Capabilities, CapabilityCause, ContainerView, Cores, MemoryNeed, Mib, Percent, Power, Reading,
     Source, VmView,
 };
+use vm_autoscale_observe::ContainerReadings;
 use vm_autoscale_pve::container_capabilities;
 
 use super::{cpu_usage, mib, stopped};
@@ -69,10 +70,27 @@ impl Watch {
             growth_room: sudden_growth(container),
         });
 
-        view.can = Capabilities::none(CapabilityCause::OnlyForVms);
-        let node = (CPUS, mib(world.day.memory));
-        view.can.container = container_capabilities(config, Some(config.cores), node);
+        view.can = capabilities(world, vm);
         view.levers = lever_states(&view, at);
         view
+    }
+}
+
+fn capabilities(world: &World<'_>, vm: &Vm<'_>) -> Capabilities {
+    let (config, mut can) = (&vm.config, Capabilities::none(CapabilityCause::OnlyForVms));
+    let node = (CPUS, mib(world.day.memory));
+    can.container = container_capabilities(config, Some(config.cores), node);
+    can
+}
+
+/// The readings of a container for a command.
+pub(in crate::agent) fn container_readings(world: &World<'_>, id: u32) -> ContainerReadings {
+    let vm = world.vm(id);
+    let running = vm.container.as_ref();
+    ContainerReadings {
+        power: running.map_or(Power::Stopped, |_| Power::Running),
+        can: capabilities(world, vm),
+        need: Ok(running.map(|_| mib(vm.need()))),
+        limit: Ok(running.map(|container| mib(container.limit))),
     }
 }

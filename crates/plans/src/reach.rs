@@ -1,9 +1,8 @@
 //! How far a guest can grow towards its maximums: now, and once it is prepared.
 
-use vm_autoscale_api::{GuestReach, Reach};
 use vm_autoscale_model::{
-    Amount, Capability, CapabilityCause, CpuMethod, GrowthRange, Limits, MemoryMethod,
-    OwnerSettings, Resource, Span, VmSettings,
+    Amount, Capability, CapabilityCause, CpuMethod, GrowthRange, GuestReach, Limits, MemoryMethod,
+    OwnerSettings, Reach, Resource, Span, VmSettings,
 };
 use vm_autoscale_observe::Inspection;
 use vm_autoscale_pve::Levers;
@@ -46,7 +45,7 @@ pub(super) fn of_vm(found: &Inspection, own: &VmSettings, owner: &OwnerSettings)
     }
 }
 
-/// `now` gives the most that the running guest can get of a resource, of which it can get so much when it is prepared.
+/// `now` returns the maximum that the running guest can reach, given the maximum after `prepare`.
 fn of_guest(
     growth: GrowthRange,
     own: &VmSettings,

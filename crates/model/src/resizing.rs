@@ -3,8 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use vm_autoscale_model::report::Resized;
-use vm_autoscale_model::{GuestKind, Resource, VmId};
+use crate::report::Resized;
+use crate::{GuestKind, Resource, VmId};
 
 /// The result of `rightsize` or of its undo for one guest.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -1,0 +1,208 @@
+//! Makes the steps of a command's plan.
+
+use std::sync::Arc;
+
+use super::Executor;
+use crate::blocking::blocking;
+use crate::guest::read_process;
+use crate::guest_lock::{LOCK_TIMEOUT, lock_guest};
+use crate::judge::CommandResult;
+use crate::restore::RestoreError;
+use vm_autoscale_cluster::restore::SetCommand;
+use vm_autoscale_cluster::{Denied, Mounted, Occasion, OwnedConfig, Repair};
+use vm_autoscale_model::{GuestKind, Mib, OutcomeCause, ReleaseWarning, Setting, VmId};
+use vm_autoscale_plans::{Step, StepResult, dimms_missing};
+use vm_autoscale_pve::{QemuProcess, VmConfig};
+
+impl Executor {
+    /// Makes `step`, which was planned for `guest`.
+    ///
+    /// # Errors
+    /// The step failed, with a sentence for the admin.
+    pub async fn run_step(
+        &self,
+        guest: &Arc<OwnedConfig>,
+        step: &Step,
+    ) -> Result<StepResult, String> {
+        let (kind, vm) = (guest.config.kind(), guest.vm);
+        let (planned, mut result) = (Arc::clone(guest), StepResult::default());
+        match step {
+            Step::FinishInterrupted => {
+                self.revert_interrupted(vm).await?;
+                self.record_real_cpu(vm).await?;
+            }
+            Step::PlugDimms(command) => return self.plug_dimms(guest, command).await,
+            Step::Restore(commands) => {
+                result.warnings = self.run_restore_steps(kind, vm, commands).await?;
+                // A container that needs more than its configured memory keeps it, and there is a warning.
+                let memory = self.config(vm).await?.memory;
+                let was_kept = |size| kind == GuestKind::Lxc && size != memory;
+                let done = (commands.iter()).filter(|done| !done.memory().is_some_and(was_kept));
+                result.commands = done.map(|done| done.command(kind, vm)).collect();
+            }
+            Step::CheckPending(options) => {
+                let pending = self.pending(vm, options).await?.into_iter();
+                let warning = |option| ReleaseWarning::Pending(vm, option);
+                result.warnings = pending.map(warning).collect();
+            }
+            // A guest can give a DIMM up after `qm` has stopped waiting. `qm` cannot plug that DIMM again.
+            Step::CheckDimms => {
+                let (has, configured) = (self.plugged_memory(vm).await, guest.config.memory);
+                let lost = has.filter(|has| *has < configured);
+                let warning = |has| ReleaseWarning::ModulesLost { has, configured };
+                result.warnings.extend(lost.map(warning));
+            }
+            Step::RemoveTags(command) => {
+                if self.config(vm).await?.tags_as_written != guest.config.tags_as_written {
+                    return Err(OutcomeCause::Edited.into());
+                }
+                let commands = std::slice::from_ref(command);
+                if let Some(refused) = self.run_restore_steps(kind, vm, commands).await?.pop() {
+                    return Err(format!("{refused}; remove the tag yourself"));
+                }
+                result.commands.push(command.command(kind, vm));
+            }
+            Step::MarkReleased => self.mark_released(vm, true).await?,
+            Step::Forget(by) => self.delete_vm_data(kind, vm, by.clone()).await?,
+            Step::Configure(settings) => self.configure(vm, &guest.config, settings).await?,
+            Step::ApplyPending(settings) => {
+                self.configure(vm, &self.config(vm).await?, settings)
+                    .await?;
+            }
+            Step::ResizeContainer(size) => self.resize_container(guest, *size).await?,
+            Step::UpdateNotes => {
+                let setter = self.setter(kind);
+                setter.update_line(vm, Occasion::AfterCommand).await;
+            }
+            Step::Repair { doubts_modules } => {
+                result.repairs = self.repair_next_start(vm, *doubts_modules).await?;
+            }
+            Step::Record(change) => {
+                let change = change.clone();
+                self.with_shared_data(move |files| change.apply(files, &planned))
+                    .await?;
+            }
+            Step::Edit(edit) => {
+                let edit = edit.clone();
+                let apply = self.edit_file(vm, move |present, files, runs| {
+                    edit.apply(files, &planned, present, runs)
+                });
+                result = apply.await?;
+            }
+            Step::Optional(step, consequence) => match Box::pin(self.run_step(guest, step)).await {
+                Ok(done) => result = done,
+                Err(why) => tracing::warn!(VMID = vm.get(), "{kind} {vm}: {consequence}: {why}"),
+            },
+        }
+        Ok(result)
+    }
+
+    async fn configure(
+        &self,
+        vm: VmId,
+        before: &VmConfig,
+        settings: &[Setting],
+    ) -> Result<(), OutcomeCause> {
+        let options = (settings.iter()).map(|set| (set.option.as_str(), set.value.clone()));
+        self.set_owner_options(vm, before, &Vec::from_iter(options))
+            .await
+    }
+
+    /// An error says why `command` could not be tried.
+    async fn plug_dimms(
+        &self,
+        guest: &OwnedConfig,
+        command: &SetCommand,
+    ) -> Result<StepResult, String> {
+        let (kind, vm, commands) = (GuestKind::Qemu, guest.vm, std::slice::from_ref(command));
+        let why = match self.run_restore_steps(kind, vm, commands).await.as_deref() {
+            Ok([]) => OutcomeCause::WaitsForPowerCycle,
+            Ok([refused, ..]) => refused.to_string().into(),
+            Err(RestoreError::Failed(why)) => why.clone().into(),
+            Err(RestoreError::Blocked(why)) => return Err(why.to_string()),
+        };
+        self.check_unedited(vm, Some(guest.owner)).await?;
+        let mut result = StepResult::default();
+        match self.config(vm).await?.memory == guest.owner.memory {
+            true => result.commands.push(command.command(kind, vm)),
+            false => result.warnings.push(dimms_missing(guest, command, why)),
+        }
+        Ok(result)
+    }
+
+    async fn resize_container(&self, guest: &OwnedConfig, to: Mib) -> Result<(), OutcomeCause> {
+        let vm = guest.vm;
+        let set = async {
+            let checked = self.pct.check_lines(vm).await;
+            checked.map_err(OutcomeCause::from_error)?;
+            if self.config(vm).await? != guest.config {
+                return Err(OutcomeCause::Outdated);
+            }
+            match self.lxc.resize_memory(vm, to).await {
+                CommandResult::Returned => Ok(()),
+                CommandResult::Declined(why)
+                | CommandResult::NothingSet(why)
+                | CommandResult::Failed(why)
+                | CommandResult::Interrupted(why)
+                | CommandResult::Undone(why) => Err(why),
+            }
+        };
+        self.slots.next_slot().await?.hold_during(set).await?;
+        match self.config(vm).await?.memory == to {
+            true => Ok(()),
+            false => Err(OutcomeCause::NoEffect(GuestKind::Lxc)),
+        }
+    }
+
+    /// Corrects the values of this program that no longer fit the next start of `vm`; see [`OwnedConfig::next_start`].
+    ///
+    /// # Errors
+    /// The files cannot be read, or a repair is due and the VM is locked or its files cannot be written.
+    pub async fn repair_next_start(
+        &self,
+        vm: VmId,
+        doubts_modules: bool,
+    ) -> Result<Vec<Repair>, OutcomeCause> {
+        let node = self.node.clone();
+        let check = self.with_shared_data(move |files| {
+            Ok(OwnedConfig::read(files, &node, vm)?.next_start(files, doubts_modules)?)
+        });
+        if check.await?.repairs.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.edit_file(vm, move |guest, files, runs| {
+            guest.repair(files, runs, doubts_modules)
+        })
+        .await
+    }
+
+    /// Runs `edit` under the VM's lock, which also keeps the VM from starting, and tells it whether the VM runs.
+    async fn edit_file<T: Send + 'static>(
+        &self,
+        vm: VmId,
+        edit: impl FnOnce(&OwnedConfig, &Mounted, bool) -> Result<T, Denied> + Send + 'static,
+    ) -> Result<T, OutcomeCause> {
+        let lock = lock_guest(&self.layout, GuestKind::Qemu, vm, LOCK_TIMEOUT).await?;
+        let (layout, node) = (self.layout.clone(), self.node.clone());
+        let find = move || QemuProcess::find(&layout, vm).map_err(OutcomeCause::from_error);
+        let runs = read_process(vm, find).await?.is_some();
+        self.with_shared_data(move |files| {
+            // The lock also covers a write that outlasts the time limit.
+            let _lock = lock;
+            edit(&OwnedConfig::read(files, &node, vm)?, files, runs)
+        })
+        .await
+    }
+
+    async fn with_shared_data<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Mounted) -> Result<T, Denied> + Send + 'static,
+    ) -> Result<T, OutcomeCause> {
+        let files = self.files.clone();
+        blocking(move || {
+            let _lock = files.lock_shared_data();
+            work(&files).map_err(OutcomeCause::from_error)
+        })
+        .await
+    }
+}

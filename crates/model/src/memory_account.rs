@@ -1,0 +1,96 @@
+//! The answer to "does the memory fit on this node?".
+
+use std::collections::BTreeMap;
+
+use crate::{Mib, Size, VmId};
+
+/// The memory of a node as one decision has counted it. Commands check their sizes against it, and compute no figure of
+/// their own.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct MemoryAccount {
+    /// The memory above the reserve that is committed to no guest, no incoming migration and no `make-room`. It is
+    /// negative on an overcommitted node.
+    pub free: Size,
+    /// The memory with which each running VM is counted.
+    pub vms: BTreeMap<VmId, Mib>,
+}
+
+impl MemoryAccount {
+    /// The memory that the node lacks for `more`, if any.
+    pub fn lacks(&self, more: Mib) -> Option<Mib> {
+        let lacks = (Size::from(more) - self.free).max(Size::ZERO).to_mib();
+        (more > Mib::ZERO && lacks > Mib::ZERO).then_some(lacks)
+    }
+
+    /// The further memory that `vm` can occupy with `size`. It is zero for a VM that does not run.
+    pub fn added_by(&self, vm: VmId, size: Mib) -> Mib {
+        let counted = self.vms.get(&vm);
+        counted.map_or(Mib::ZERO, |counted| size.saturating_sub(*counted))
+    }
+
+    /// Counts `vm` with at least `size`.
+    pub fn commit(&mut self, vm: VmId, size: Mib) {
+        let added = self.added_by(vm, size);
+        self.free -= added.into();
+        self.vms
+            .entry(vm)
+            .and_modify(|counted| *counted = *counted + added);
+    }
+
+    /// The memory that is committed beyond what the node has, and few VMs whose stop or migration frees that much: the
+    /// largest ones, and as the last one the smallest that is enough.
+    pub fn shortfall(&self) -> (Mib, Vec<VmId>) {
+        let lacks = (-self.free).max(Size::ZERO).to_mib();
+        let mut vms = Vec::from_iter(self.vms.iter().map(|(vm, size)| (*size, *vm)));
+        vms.sort();
+        let (mut left, mut to_move) = (lacks, Vec::new());
+        while left > Mib::ZERO && !vms.is_empty() {
+            let enough = vms.iter().position(|(size, _)| *size >= left);
+            let (size, vm) = vms.remove(enough.unwrap_or(vms.len() - 1));
+            left = left.saturating_sub(size);
+            to_move.push(vm);
+        }
+        to_move.sort();
+        (lacks, to_move)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn vm(id: u32) -> VmId {
+        id.try_into().unwrap()
+    }
+
+    /// An account with `free` GiB, and with VMs from 101 on that have these `sizes` in GiB.
+    fn account(free: f64, sizes: &[u64]) -> MemoryAccount {
+        let sizes = sizes.iter().copied().map(Mib::gib);
+        MemoryAccount {
+            free: Size(free * 1024.0),
+            vms: (101..).map(vm).zip(sizes).collect(),
+        }
+    }
+
+    #[test]
+    fn committed_memory_is_not_given_again() {
+        let (mut account, size) = (account(6.0, &[2, 2]), Mib::gib(8));
+        let mut raise = |id| {
+            let lacks = account.lacks(account.added_by(vm(id), size));
+            account.commit(vm(id), size);
+            lacks
+        };
+        assert_eq!(raise(101), None);
+        assert_eq!(raise(102), Some(Mib::gib(6)));
+        assert_eq!(raise(101), None, "it has its size");
+        assert_eq!(raise(103), None, "it does not run");
+    }
+
+    #[test]
+    fn the_fewest_and_then_the_smallest_vms_are_named() {
+        let named = |free| account(free, &[4, 16, 2, 8]).shortfall().1;
+        assert_eq!(named(0.0), []);
+        assert_eq!(named(-3.0), [vm(101)]);
+        assert_eq!(named(-17.0), [vm(102), vm(103)]);
+    }
+}

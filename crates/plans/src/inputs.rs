@@ -1,0 +1,81 @@
+//! All that a plan can depend on.
+
+use vm_autoscale_cluster::OwnedConfig;
+use vm_autoscale_model::{Candidate, MemoryAccount, Settings};
+use vm_autoscale_observe::{ContainerReadings, VmReadings};
+use vm_autoscale_pve::{Datacenter, StartNodes};
+
+use crate::Refusal;
+
+/// The files and readings for one plan. An error in a field matters only to a plan that uses the field.
+#[derive(Debug)]
+pub struct Inputs<'a, F> {
+    /// /etc/pve. A plan only reads it.
+    pub files: &'a F,
+    /// The guest, as it is in these files.
+    pub guest: &'a OwnedConfig,
+    /// The agent's settings.
+    pub settings: &'a Settings,
+    /// The pools and registered tags.
+    pub datacenter: Result<Datacenter, String>,
+    /// The nodes on which the guest can start.
+    pub places: Result<StartNodes, String>,
+    /// The readings that take time.
+    pub readings: &'a CommandReadings,
+}
+
+/// The readings that are taken only when a plan asks for them, because they wait for QEMU, the kernel or the next tick.
+#[derive(Debug, Clone, Default)]
+pub struct CommandReadings {
+    /// The guest, if it is a VM.
+    pub vm: Option<Result<VmReadings, String>>,
+    /// The guest, if it is a container.
+    pub container: Option<Result<ContainerReadings, String>>,
+    /// The node's memory.
+    pub memory: Option<Result<MemoryAccount, String>>,
+}
+
+/// One of the [`CommandReadings`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Needed {
+    /// [`CommandReadings::vm`].
+    Vm,
+    /// [`CommandReadings::container`].
+    Container,
+    /// [`CommandReadings::memory`].
+    Memory,
+}
+
+impl<F> Inputs<'_, F> {
+    pub(crate) fn vm(&self) -> Result<&VmReadings, Refusal> {
+        known(self.vm_or_error()?)
+    }
+
+    pub(crate) fn vm_or_error(&self) -> Result<&Result<VmReadings, String>, Refusal> {
+        self.readings.vm.as_ref().ok_or(Refusal::Needs(Needed::Vm))
+    }
+
+    pub(crate) fn container(&self) -> Result<&ContainerReadings, Refusal> {
+        let readings = self.readings.container.as_ref();
+        known(readings.ok_or(Refusal::Needs(Needed::Container))?)
+    }
+
+    /// The account of the node's memory, or the reason why it is unknown.
+    pub(crate) fn memory(&self) -> Result<&Result<MemoryAccount, String>, Refusal> {
+        let account = self.readings.memory.as_ref();
+        account.ok_or(Refusal::Needs(Needed::Memory))
+    }
+
+    pub(crate) fn places(&self) -> Result<&StartNodes, Refusal> {
+        known(&self.places)
+    }
+
+    /// The properties by which the settings select the guest.
+    pub(crate) fn candidate(&self) -> Result<Candidate<'_>, Refusal> {
+        Ok(known(&self.datacenter)?.candidate(self.guest.vm, &self.guest.config))
+    }
+}
+
+fn known<T>(reading: &Result<T, String>) -> Result<&T, Refusal> {
+    reading.as_ref().map_err(|why| Refusal::Failed(why.clone()))
+}

@@ -1,0 +1,303 @@
+//! Makes the settings that a VM needs to reach its limits while it runs, and takes them back.
+
+use vm_autoscale_cluster::{OwnedConfig, SharedFiles};
+use vm_autoscale_model::{
+    AdminLimits, CpuMethod, DeflateOnOom, GrowthRange, GuestKind, Limits, MemoryMethod,
+    OwnerSettings, Prepared, Resource, Settings, Span, Start, VmId, VmSettings,
+};
+use vm_autoscale_pve::advice::{deflation, terraform};
+use vm_autoscale_pve::{Advice, Hotplug, VmConfig, read_notes, set_command};
+
+use crate::{FileEdit, GuestCommand, Inputs, Plan, RecordChange, Refusal, Step, StepResult, reach};
+
+/// What the caller asks of `prepare`.
+#[derive(Debug, Clone, Copy)]
+pub struct PrepareOrder {
+    /// The guest.
+    pub vm: VmId,
+    /// Whether to add `deflate-on-oom`.
+    pub deflate_on_oom: bool,
+    /// Whether to leave out the methods that no limit asks for.
+    pub only_needed: bool,
+    /// Limits of `manage` that are not stored, for a preview.
+    pub limits: AdminLimits,
+}
+
+/// The plans of `prepare`, in their order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// The only plan of a preview.
+    Show,
+    Repair,
+    Change,
+    ReadBack,
+}
+
+/// The command `prepare`.
+#[derive(Debug, Clone)]
+pub struct Prepare {
+    order: PrepareOrder,
+    stage: Stage,
+    /// The answer.
+    pub prepared: Prepared,
+}
+
+impl GuestCommand for Prepare {
+    fn plan(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
+        let guest = inputs.guest;
+        match self.stage {
+            Stage::Repair => {
+                self.stage = Stage::Change;
+                Ok(Plan::of([Step::Repair {
+                    doubts_modules: false,
+                }]))
+            }
+            Stage::Show | Stage::Change => {
+                let (prepared, steps) = advise(inputs, self.order)?;
+                self.prepared = prepared;
+                if self.stage == Stage::Show || !self.prepared.has_changes() {
+                    return Ok(Plan::last([]));
+                }
+                self.stage = Stage::ReadBack;
+                Ok(Plan::of(steps))
+            }
+            Stage::ReadBack => {
+                let prepared = &mut self.prepared;
+                (prepared.done, prepared.reach.needs_prepare) = (true, false);
+                prepared.warnings = guest.next_start(inputs.files, false)?.sentences(guest.vm);
+                prepared.pending.clone_from(&guest.config.pending);
+                Ok(Plan::last([]))
+            }
+        }
+    }
+}
+
+impl Prepare {
+    /// The command that carries out `order`, or only shows its settings if it `is_preview`.
+    pub fn new(order: PrepareOrder, is_preview: bool) -> Self {
+        Self {
+            order,
+            stage: match is_preview {
+                true => Stage::Show,
+                false => Stage::Repair,
+            },
+            prepared: unchanged(order.vm, &VmConfig::default()),
+        }
+    }
+}
+
+/// The settings that the guest needs to grow while it runs, and the steps that make them.
+fn advise(
+    inputs: &Inputs<'_, impl SharedFiles>,
+    order: PrepareOrder,
+) -> Result<(Prepared, Vec<Step>), Refusal> {
+    let Inputs {
+        files,
+        guest,
+        settings,
+        ..
+    } = *inputs;
+    let (vm, config) = (guest.vm, &guest.config);
+    // The settings that the guest has, or would have if it were managed.
+    let mut limits = guest.limits(files)?;
+    limits.admin.update(order.limits);
+    let own = settings.after_opt_in(&inputs.candidate()?)?;
+    let own = own.with_limits(&limits);
+    let own = own.for_guest(&guest.share_base(files)).into_owned();
+
+    let notes = read_notes(&guest.text).unwrap_or_default();
+    if config.kind() == GuestKind::Lxc {
+        let growth = growth_of_container(&own, &guest.owner);
+        let prepared = Prepared {
+            growth,
+            reach: reach::of_container(growth, &own, &guest.owner),
+            terraform: terraform::lines(config, &notes),
+            ..unchanged(vm, config)
+        };
+        return Ok((prepared, Vec::new()));
+    }
+    let own = match order.only_needed {
+        true => without_spare_levers(own, guest, settings),
+        false => own,
+    };
+    let found = (inputs.vm()?).inspection(vm, config.clone(), &own, &guest.owner, inputs.places()?);
+    let reach = reach::of_vm(&found, &own, &guest.owner);
+    let mut advice = found.advice;
+    let mut next = advice.applied_to(&config.next_of_owner(&guest.owner));
+    let deflate_on_oom = offer_deflation(&mut next, &mut advice, order.deflate_on_oom);
+
+    // A size that the agent has set stays as it is: only the baseline gets the new value, and `qm` does not.
+    let all = advice.settings();
+    advice
+        .lines
+        .retain(|line| guest.set_by_agent(&line.setting.option).is_none());
+    let set = advice.settings();
+    let deflates = deflate_on_oom == DeflateOnOom::Added;
+    let mut steps = vec![Step::Record(RecordChange::BeginPreparation {
+        settings: all.clone(),
+        deflates,
+    })];
+    steps.extend((!set.is_empty()).then(|| Step::Configure(set.clone())));
+    steps.push(Step::Record(RecordChange::SetBaseline(all)));
+    steps.extend(deflates.then_some(Step::Edit(FileEdit::AddDeflation)));
+    // In a stopped VM, memory hotplug is active at once, and does not show that the guest has never had it.
+    let has_dimms = |config: &VmConfig| config.hotplug.contains(&Hotplug::Memory);
+    steps.push(Step::Repair {
+        doubts_modules: has_dimms(&next) && !has_dimms(config),
+    });
+
+    let mut prepared = Prepared {
+        command: (!set.is_empty()).then(|| set_command(vm, &set)),
+        set,
+        reasons: advice.lines.into_iter().map(|line| line.why).collect(),
+        not_advised: advice.not_advised,
+        not_known: advice.not_known,
+        costs: advice.costs,
+        warnings: guest.next_start(files, false)?.sentences(vm),
+        start: advice.start,
+        growth: advice.growth,
+        reach,
+        deflate_on_oom,
+        terraform: terraform::lines(&next, &notes),
+        ..unchanged(vm, config)
+    };
+    prepared.reach.needs_prepare = prepared.has_changes();
+    Ok((prepared, steps))
+}
+
+/// The command `prepare --undo`. It uses no settings, so it also works with a faulty configuration.
+#[derive(Debug, Clone)]
+pub struct UndoPrepare {
+    is_root: bool,
+    /// The answer.
+    pub prepared: Prepared,
+}
+
+impl UndoPrepare {
+    /// The command that takes back what `prepare` has changed in `vm`, for a caller who `is_root` or not.
+    pub fn new(vm: VmId, is_root: bool) -> Self {
+        let prepared = unchanged(vm, &VmConfig::default());
+        Self { is_root, prepared }
+    }
+}
+
+impl GuestCommand for UndoPrepare {
+    fn plan(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
+        let (guest, vm) = (inputs.guest, inputs.guest.vm);
+        if self.prepared.undone.is_none() && guest.config.kind() == GuestKind::Qemu {
+            let options = guest.plan_undo(inputs.files)?.restored;
+            if !self.is_root && options.iter().any(|option| option == "args") {
+                return Err(Refusal::OnlyRoot);
+            }
+            return Ok(Plan::of([Step::Edit(FileEdit::UndoPreparation)]));
+        }
+        let undone = self.prepared.undone.clone().unwrap_or_default();
+        let (done, memory) = (!undone.restored.is_empty(), guest.config.next().memory);
+        let readings = match done {
+            true => inputs.vm_or_error()?.as_ref().ok(),
+            false => None,
+        };
+        let need = readings.and_then(|readings| readings.need(&guest.config).ok());
+        let warning = need.filter(|need| *need > memory).map(|need| {
+            format!("the guest needs {need} now, and has at most {memory} from its next start on; `qm set {vm} --memory MIB` gives it more")
+        });
+        self.prepared = Prepared {
+            done,
+            warnings: Vec::from_iter(warning),
+            undone: Some(undone),
+            ..unchanged(vm, &guest.config)
+        };
+        Ok(Plan::last([]))
+    }
+
+    fn note(&mut self, result: StepResult) {
+        self.prepared.undone = result.undone;
+    }
+}
+
+fn unchanged(vmid: VmId, config: &VmConfig) -> Prepared {
+    Prepared {
+        vmid,
+        kind: config.kind(),
+        set: Vec::new(),
+        reasons: Vec::new(),
+        not_advised: Vec::new(),
+        not_known: Vec::new(),
+        costs: Vec::new(),
+        warnings: Vec::new(),
+        start: Start::Starts,
+        command: None,
+        done: false,
+        pending: config.pending.clone(),
+        growth: GrowthRange::default(),
+        reach: Default::default(),
+        deflate_on_oom: DeflateOnOom::Unavailable,
+        terraform: Default::default(),
+        undone: None,
+    }
+}
+
+/// Switches off the method of each resource for which the VM has no lever, and whose settings `own` ask for no change.
+fn without_spare_levers(
+    mut own: VmSettings,
+    guest: &OwnedConfig,
+    settings: &Settings,
+) -> VmSettings {
+    let next = guest.config.next_of_owner(&guest.owner);
+    let owner = next.owner_settings();
+    let sized = own.for_guest(&owner).into_owned();
+    let is_needed = |resource| {
+        sized.demands_lever(resource, &owner) || sized.shrinks_always(resource, &settings.ledger)
+    };
+    let has_spare_cores = Some(Limits::widest(&sized, &owner).cpu_max) > owner.cpu_size();
+    if !next.hotplug.contains(&Hotplug::Cpu) && !has_spare_cores && !is_needed(Resource::Cpu) {
+        own.cpu.method = CpuMethod::Off;
+    }
+    if !next.has_balloon() && !is_needed(Resource::Memory) {
+        own.memory.method = MemoryMethod::Off;
+    }
+    own
+}
+
+/// Adds `deflate-on-oom` to the configuration `next` if it `is_wanted`, or the reason against it to `advice`.
+fn offer_deflation(next: &mut VmConfig, advice: &mut Advice, is_wanted: bool) -> DeflateOnOom {
+    match deflation::obstacle(next) {
+        _ if next.deflate_on_oom == Some(true) => DeflateOnOom::Present,
+        _ if matches!(advice.start, Start::Refused | Start::Unknown) => DeflateOnOom::Unavailable,
+        Some(why) => {
+            advice
+                .not_advised
+                .extend(is_wanted.then(|| format!("deflate-on-oom: {why}")));
+            DeflateOnOom::Unavailable
+        }
+        None if is_wanted => {
+            next.deflate_on_oom = Some(true);
+            DeflateOnOom::Added
+        }
+        None => DeflateOnOom::Offered,
+    }
+}
+
+/// A container reaches its limits without preparation.
+fn growth_of_container(own: &VmSettings, owner: &OwnerSettings) -> GrowthRange {
+    fn span<T: Copy + Ord>(least: T, max: T, is_off: bool) -> Span<T> {
+        let most = if is_off { least } else { max.max(least) };
+        Span { least, most }
+    }
+    let (own, limits) = (own.for_guest(owner), Limits::widest(own, owner));
+    // A quota grows only up to `cores`.
+    let keeps_cpu = match owner.cores {
+        Some(_) => own.cpu.method != CpuMethod::Vcpus,
+        None => own.cpu.method == CpuMethod::Off,
+    };
+    GrowthRange {
+        cpu: owner
+            .cpu_size()
+            .map(|size| span(size, limits.cpu_max, keeps_cpu)),
+        memory: Some(span(
+            owner.memory,
+            limits.memory_max,
+            own.memory.method != MemoryMethod::Auto,
+        )),
+    }
+}

@@ -1,0 +1,316 @@
+//! One attempt to release a guest: restores its configured settings, ends the opt-in, and removes its shared data.
+//!
+//! An earlier attempt can have been interrupted at any step, so each plan has only the steps that remain. The shared data
+//! go last, because a retry needs them.
+
+use vm_autoscale_cluster::restore::{
+    SetCommand, container_steps, memory_step, refill_steps, steps, steps_of_stopped, takes_memory,
+};
+use vm_autoscale_cluster::{
+    OwnedConfig, SharedFiles, VmFacts, restore_command_from_notes, unknown_line,
+};
+use vm_autoscale_decide::least_memory;
+use vm_autoscale_model::{
+    Actor, GuestKind, Mib, OutcomeCause, OwnerSettings, Power, ReleaseWarning, Released, Settings,
+    SizeOption, VmId, memory_margin,
+};
+use vm_autoscale_observe::VmReadings;
+use vm_autoscale_pve::VmConfig;
+
+use crate::{FileEdit, GuestCommand, Inputs, Plan, Refusal, Step, StepResult};
+
+/// The plans of a release, in their order.
+#[derive(Debug, Clone, Copy)]
+enum Stage {
+    Check,
+    Dimms,
+    Sizes,
+    OptOut,
+    CleanUp,
+}
+
+/// The command `release`.
+#[derive(Debug, Clone)]
+pub struct Release {
+    by: Actor,
+    /// Whether the VM also gets memory that the node does not have.
+    force: bool,
+    stage: Stage,
+    /// The answer.
+    pub released: Released,
+    /// The settings that the guest has afterwards; `None` if the agent never changed them.
+    pub restored: Option<OwnerSettings>,
+}
+
+impl GuestCommand for Release {
+    fn plan(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
+        let kind = inputs.guest.config.kind();
+        let (plan, next) = match (self.stage, kind) {
+            (Stage::Check, GuestKind::Qemu) => (self.check(inputs)?, Stage::Dimms),
+            (Stage::Check, GuestKind::Lxc) => (self.check(inputs)?, Stage::Sizes),
+            (Stage::Dimms, _) => (self.dimms(inputs)?, Stage::Sizes),
+            (Stage::Sizes, GuestKind::Qemu) => (self.sizes_of_vm(inputs)?, Stage::OptOut),
+            (Stage::Sizes, GuestKind::Lxc) => (self.sizes_of_container(inputs)?, Stage::OptOut),
+            (Stage::OptOut, _) => (self.opt_out(inputs), Stage::CleanUp),
+            (Stage::CleanUp, _) => (self.clean_up(inputs)?, Stage::CleanUp),
+        };
+        (self.stage, self.released.kind) = (next, kind);
+        Ok(plan)
+    }
+
+    fn note(&mut self, result: StepResult) {
+        self.released.commands.extend(result.commands);
+        self.released.warn(result.warnings);
+    }
+}
+
+impl Release {
+    /// The release of `vm` for the user `by`. With `force`, it does not check the node's memory.
+    pub fn new(vm: VmId, by: Actor, force: bool) -> Self {
+        Self {
+            by,
+            force,
+            stage: Stage::Check,
+            released: Released {
+                vmid: vm,
+                kind: GuestKind::default(),
+                commands: Vec::new(),
+                removed_tags: Vec::new(),
+                listed: false,
+                prepared: Vec::new(),
+                attention: Vec::new(),
+            },
+            restored: None,
+        }
+    }
+
+    /// Refuses a release that cannot be done now, before anything changes.
+    fn check(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
+        let Inputs { files, guest, .. } = *inputs;
+        let (vm, config) = (guest.vm, &guest.config);
+        if !files.quorate()? {
+            return Err(OutcomeCause::NoQuorum.to_string().into());
+        }
+        let commits = released_size(guest);
+        if let Some(size) = commits.filter(|_| !self.force) {
+            let account = inputs.memory()?.as_ref().map_err(|why| {
+                format!("it is unknown whether the node has the memory for the VM's configured {size} ({why}); --force does not check that")
+            })?;
+            if let Some(lacks) = account.lacks(account.added_by(vm, size)) {
+                return Err(Refusal::LacksMemory(lacks));
+            }
+        }
+        if let Some(lock) = &config.lock {
+            return Err(OutcomeCause::Locked(lock.clone()).to_string().into());
+        }
+        if let Some(fault) = config.fault(vm) {
+            return Err(fault.into());
+        }
+        // The notes of a guest with shared data only repeat them.
+        if VmFacts::read(files, vm).is_ok_and(|facts| facts.is_none()) {
+            let larger = restore_command_from_notes(vm, &guest.text);
+            self.released
+                .warn(larger.map(ReleaseWarning::LargerInNotes));
+        }
+        let unknown = unknown_line(&guest.text);
+        self.released
+            .warn(unknown.map(|line| ReleaseWarning::UnknownLine(line.to_string())));
+        Ok(Plan {
+            commits,
+            ..Plan::of([Step::FinishInterrupted])
+        })
+    }
+
+    /// Plugs DIMMs first, because Proxmox VE refuses a balloon above the memory.
+    fn dimms(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
+        let (guest, readings) = (inputs.guest, inputs.vm()?);
+        least_balloon(guest, readings)?;
+        let lacks_dimms = readings.runs() && guest.owner.memory > guest.config.memory;
+        let command = memory_step(&guest.config, &guest.owner).filter(|_| lacks_dimms);
+        if let Some(command) = &command
+            && guest.config.is_pending(SizeOption::Memory.name())
+        {
+            let why = OutcomeCause::OtherValuePending;
+            self.released.warn([dimms_missing(guest, command, why)]);
+            return Ok(Plan::default());
+        }
+        Ok(Plan::of(command.map(Step::PlugDimms)))
+    }
+
+    fn sizes_of_vm(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
+        let (guest, readings) = (inputs.guest, inputs.vm()?);
+        let (vm, config, configured) = (guest.vm, &guest.config, &guest.owner);
+        let least = least_balloon(guest, readings)?;
+        let (mut commands, warnings) = match (&guest.baseline, readings.runs()) {
+            (None, _) => Default::default(),
+            (Some(_), true) => steps(vm, config, configured, least),
+            (Some(_), false) => steps_of_stopped(vm, config, configured),
+        };
+        // A guest can deflate its balloon although the agent has never changed it.
+        commands.extend(refill_steps(config, configured, readings.balloon(), least));
+        let options = commands.iter().flat_map(SetCommand::options);
+        let options = Vec::from_iter(options.map(str::to_owned));
+
+        // A command would overwrite a value that the admin has set for the next power cycle.
+        let ours = guest.own_pending(inputs.files).unwrap_or_default();
+        let is_admins =
+            |option: &&str| config.is_pending(option) && !ours.iter().any(|name| name == option);
+        commands.retain(|command| !command.options().iter().any(is_admins));
+
+        self.released.warn(warnings);
+        let mut plan = Plan::of([Step::Restore(commands)]);
+        if guest.baseline.is_some() {
+            plan.steps.push(Step::CheckPending(options));
+            if readings.runs() {
+                self.released.warn(kept_dimms(guest));
+                self.released.warn(auto_ballooning(guest));
+                plan.steps.push(Step::CheckDimms);
+            }
+        }
+        Ok(plan)
+    }
+
+    fn sizes_of_container(
+        &mut self,
+        inputs: &Inputs<'_, impl SharedFiles>,
+    ) -> Result<Plan, Refusal> {
+        let guest = inputs.guest;
+        let Some(baseline) = &guest.baseline else {
+            return Ok(Plan::default());
+        };
+        let readings = inputs.container()?;
+        if takes_memory(&guest.config, &guest.owner)
+            && let Power::Unknown(why) = &readings.power
+        {
+            return Err(why.clone().into());
+        }
+        let least = readings.need.clone()?.map(least_memory);
+        // The kernel's limit counts only if the agent has changed the memory.
+        let limit = (readings.limit.clone()?).filter(|_| baseline.was_set(SizeOption::Memory));
+        let (commands, warnings) =
+            container_steps(guest.vm, &guest.config, &guest.owner, least, limit);
+        self.released.warn(warnings);
+        Ok(Plan::of([Step::Restore(commands)]))
+    }
+
+    /// This is a plan of its own, because an admin can edit the tags while the sizes are restored.
+    fn opt_out(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Plan {
+        let (guest, config) = (inputs.guest, &inputs.guest.config);
+        let kept = without_opt_in(config, inputs.settings);
+        let tags = config.tags_as_written.iter();
+        let removed = tags.filter(|tag| !kept.contains(&tag.as_str()));
+        self.released.removed_tags = removed.cloned().collect();
+        self.restored = guest.baseline.as_ref().map(|_| config.owner_settings());
+        let command = match kept.is_empty() {
+            true => SetCommand::Delete("tags"),
+            false => SetCommand::Set(vec![("tags".to_owned(), kept.join(";"))]),
+        };
+        let has_opt_in = !self.released.removed_tags.is_empty();
+        Plan::of(has_opt_in.then_some(Step::RemoveTags(command)))
+    }
+
+    /// A record of `prepare` that cannot be used must not stop a release. `prepare --undo` reports it.
+    fn clean_up(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
+        let Inputs { files, guest, .. } = *inputs;
+        self.released.listed = is_listed(inputs)?;
+        self.released.prepared = guest.plan_undo(files).unwrap_or_default().restored;
+        let mut plan = Plan::last(self.released.listed.then_some(Step::MarkReleased));
+        // The restored values can have replaced pending values of `rightsize` or an undo.
+        let repair = Step::Repair {
+            doubts_modules: false,
+        };
+        plan.steps.extend([
+            Step::Optional(Box::new(repair), "the next start is not checked"),
+            Step::Forget(self.by.clone()),
+        ]);
+        let repairs = guest.next_start(files, false).unwrap_or_default().repairs;
+        if !repairs.is_empty() || !guest.own_pending(files).unwrap_or_default().is_empty() {
+            let remove = Box::new(Step::Edit(FileEdit::RemoveSpentLine));
+            let stays =
+                "the agent's line stays in the notes, and has no effect after the next power cycle";
+            plan.steps.push(Step::Optional(remove, stays));
+        }
+        Ok(plan)
+    }
+}
+
+/// The memory that a running VM can rely on after its release, if that is more than it has. It keeps its DIMMs. The limit of
+/// a container commits no memory: nodes usually give their containers more than they have.
+pub fn released_size(guest: &OwnedConfig) -> Option<Mib> {
+    let memory = guest.owner.memory.max(guest.config.memory);
+    let balloon = guest.owner.balloon.filter(|size| *size > Mib::ZERO);
+    let size = balloon.map_or(memory, |size| size.min(memory));
+    (guest.config.kind() == GuestKind::Qemu && size > guest.config.memory_given()).then_some(size)
+}
+
+/// The least size to which a release may move the balloon of `guest`, if that is known.
+///
+/// # Errors
+/// The release would take memory from a guest whose need is unknown.
+fn least_balloon(guest: &OwnedConfig, readings: &VmReadings) -> Result<Option<Mib>, Refusal> {
+    let need = readings.need(&guest.config).ok();
+    // The need does not matter if the configured balloon is at least as large as the present one.
+    let kept = (readings.balloon()).filter(|has| guest.owner.balloon >= Some(*has));
+    let least = kept.or(need.map(|need| need + memory_margin(need)));
+    if readings.runs() && least.is_none() && takes_memory(&guest.config, &guest.owner) {
+        let why = "the guest does not report how much memory it needs, and its configured balloon is smaller than the \
+                   present one; if this lasts, stop the VM or set `balloon` yourself";
+        return Err(why.to_owned().into());
+    }
+    Ok(least)
+}
+
+/// The warning that `command` has not given `guest` its DIMMs back.
+pub fn dimms_missing(
+    guest: &OwnedConfig,
+    command: &SetCommand,
+    why: OutcomeCause,
+) -> ReleaseWarning {
+    // The release limits the balloon to the present memory, and then forgets the configured value.
+    let balloon = (guest.owner.balloon).filter(|size| *size > guest.config.memory);
+    let balloon = balloon.map_or(String::new(), |size| format!(" --balloon {}", size.0));
+    ReleaseWarning::ModulesMissing {
+        owner: guest.owner.memory,
+        why,
+        command: command.command(GuestKind::Qemu, guest.vm) + &balloon,
+    }
+}
+
+/// The warning about a running VM that has more than its configured memory.
+fn kept_dimms(guest: &OwnedConfig) -> Option<ReleaseWarning> {
+    let (config, configured) = (&guest.config, &guest.owner);
+    let command = memory_step(config, configured).filter(|_| configured.memory < config.memory)?;
+    Some(ReleaseWarning::ModulesKept {
+        has: config.memory,
+        owner: configured.memory,
+        command: command.command(GuestKind::Qemu, guest.vm),
+    })
+}
+
+/// The warning about a running VM that had no auto-ballooning, and gets it because it keeps more memory.
+fn auto_ballooning(guest: &OwnedConfig) -> Option<ReleaseWarning> {
+    let (config, configured) = (&guest.config, &guest.owner);
+    let was_all_memory =
+        configured.balloon == Some(configured.memory) && configured.shares != Some(0);
+    // The release does not restore an option that has a pending value.
+    let is_restored =
+        config.balloon == configured.balloon || !config.is_pending(SizeOption::Balloon.name());
+    (was_all_memory && is_restored && configured.memory < config.memory)
+        .then_some(ReleaseWarning::AutoBallooning(guest.vm, configured.memory))
+}
+
+/// Whether `select.vms` manages the guest, regardless of its tags.
+///
+/// # Errors
+/// The pools cannot be read.
+pub fn is_listed<F>(inputs: &Inputs<'_, F>) -> Result<bool, Refusal> {
+    let select = &inputs.settings.select;
+    Ok(!select.vms.is_empty() && select.manages_by_list(&inputs.candidate()?))
+}
+
+/// The tags of a guest that do not opt it in, as written in its configuration.
+pub fn without_opt_in<'c>(config: &'c VmConfig, settings: &Settings) -> Vec<&'c str> {
+    let stays = |tag: &&str| settings.profile_of_tag(&tag.to_ascii_lowercase()).is_none();
+    let tags = config.tags_as_written.iter().map(String::as_str);
+    tags.filter(stays).collect()
+}

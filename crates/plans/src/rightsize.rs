@@ -1,0 +1,316 @@
+//! Changes the configured size of a guest, and takes that back. The caller names the size; the plan decides whether the
+//! guest and its node can take it.
+
+use std::collections::VecDeque;
+
+use vm_autoscale_cluster::{
+    HaStatus, OwnedConfig, Resize, ResizeLimits, ResizeOutcome, ResizePlan, SharedFiles,
+};
+use vm_autoscale_model::report::Resized;
+use vm_autoscale_model::{
+    Amount, CapabilityCause, CpuMethod, GuestKind, LeftOut, Lever, MemoryMethod, Mib, OutcomeCause,
+    Resource, Selection, Setting, SizesSet, VmId,
+};
+
+use crate::{FileEdit, GuestCommand, Inputs, Plan, RecordChange, Refusal, Step};
+
+/// The states in which high availability moves the configuration file of a guest (pve-ha-manager: Manager.pm).
+const MOVING: [&str; 4] = ["migrate", "relocate", "fence", "recovery"];
+/// The largest part of a smaller size that the guest may need at the time of the command.
+const MOST_NEEDED: f64 = 0.9;
+
+/// The plans for one resource, in their order.
+#[derive(Debug, Clone, Copy)]
+enum Stage {
+    Repair,
+    Change,
+    ReadBack { from: Amount, to: Amount },
+}
+
+/// The command `rightsize`, or its undo. It changes one resource after the other.
+#[derive(Debug, Clone)]
+pub struct Rightsize {
+    orders: VecDeque<Resize>,
+    is_preview: bool,
+    stage: Stage,
+    /// The answer.
+    pub set: SizesSet,
+}
+
+impl GuestCommand for Rightsize {
+    fn plan(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
+        let Some(&order) = self.orders.front() else {
+            return Ok(Plan::last([]));
+        };
+        let guest = inputs.guest;
+        let mut plan = match self.stage {
+            // The agent can have replaced a pending value a moment ago.
+            Stage::Repair
+                if !self.is_preview
+                    && !guest.next_start(inputs.files, false)?.repairs.is_empty()
+                    && busy(inputs)?.is_none() =>
+            {
+                self.stage = Stage::Change;
+                Plan::of([Step::Repair {
+                    doubts_modules: false,
+                }])
+            }
+            Stage::Repair | Stage::Change => self.change(inputs, order)?,
+            Stage::ReadBack { from, to } => {
+                let [running, next] = guest.sizes(order.resource());
+                if next != Some(to) {
+                    return Err(OutcomeCause::ConfigChanged.to_string().into());
+                }
+                self.set.done = true;
+                self.add_change(from, to, running != next)
+            }
+        };
+        (self.set.kind, plan.is_last) = (guest.config.kind(), self.orders.is_empty());
+        Ok(plan)
+    }
+}
+
+impl Rightsize {
+    /// The command that carries out `orders` for `vm`, or only shows their result if it `is_preview`.
+    pub fn new(vm: VmId, orders: impl IntoIterator<Item = Resize>, is_preview: bool) -> Self {
+        Self {
+            orders: orders.into_iter().collect(),
+            is_preview,
+            stage: Stage::Repair,
+            set: SizesSet::unchanged(vm, GuestKind::default()),
+        }
+    }
+
+    /// The size that the steps of the last plan give to the guest.
+    pub fn size_in_progress(&self) -> Option<Amount> {
+        match self.stage {
+            Stage::ReadBack { to, .. } => Some(to),
+            Stage::Repair | Stage::Change => None,
+        }
+    }
+
+    fn next_order(&mut self) -> Plan {
+        self.orders.pop_front();
+        self.stage = Stage::Repair;
+        Plan::default()
+    }
+
+    fn leave_out(&mut self, resource: Resource, why: String) -> Plan {
+        self.set.left_out.push(LeftOut { resource, why });
+        self.next_order()
+    }
+
+    fn add_change(&mut self, from: Amount, to: Amount, is_pending: bool) -> Plan {
+        let change = Some(Resized {
+            from: from.value(),
+            to: to.value(),
+            staged: is_pending,
+        });
+        match to.resource() {
+            Resource::Cpu => self.set.cpu = change,
+            Resource::Memory => self.set.memory = change,
+        }
+        self.next_order()
+    }
+
+    fn change(
+        &mut self,
+        inputs: &Inputs<'_, impl SharedFiles>,
+        order: Resize,
+    ) -> Result<Plan, Refusal> {
+        let (guest, resource) = (inputs.guest, order.resource());
+        let is_undo = matches!(order, Resize::Undo(_));
+        let limits = fixed_limits(inputs, resource)?;
+        let bounds = ResizeLimits {
+            places: inputs.places()?.clone(),
+            keeps_ceiling: limits[1].is_some(),
+        };
+        let mut change = match guest.plan_resize(inputs.files, order, &bounds)? {
+            ResizeOutcome::Unchanged => return Ok(self.next_order()),
+            ResizeOutcome::LeftOut(why) => return Ok(self.leave_out(resource, why)),
+            ResizeOutcome::Change(change) => change,
+        };
+        let (need, is_running_vm) = match guest.config.kind() {
+            GuestKind::Qemu => (inputs.vm()?.need(&guest.config).ok(), inputs.vm()?.runs()),
+            GuestKind::Lxc => (inputs.container()?.need.clone().ok().flatten(), false),
+        };
+        if !is_running_vm {
+            change.live.clear();
+        }
+        // An undo brings back a size that the admin has chosen. It is refused only where it would take memory that the
+        // guest uses, and it waits for the power cycle if the node lacks the memory.
+        let obstacle = container_obstacle(inputs, &change, is_undo)?
+            .or_else(|| too_small(guest, &change, need?, is_undo))
+            .or_else(|| outside_limits(guest.vm, change.to, limits).filter(|_| !is_undo));
+        if let Some(why) = obstacle {
+            return Ok(self.leave_out(resource, why));
+        }
+        match lack_of_memory(inputs, &change)? {
+            Some(why) if !is_undo => return Ok(self.leave_out(resource, why)),
+            Some(_) => change.live.clear(),
+            None => {}
+        }
+
+        // A pending size that this one replaces was never the size of the guest.
+        let ([active, _], to) = (guest.sizes(resource), change.to);
+        let from = active.filter(|active| *active != to && !is_undo);
+        let from = from.unwrap_or(change.from);
+        if let (Amount::Memory(size), Some(need)) = (to, need)
+            && need > size
+        {
+            self.set.warnings.push(format!(
+                "it needs {need} now, which is more than the configured size of {size}"
+            ));
+        }
+        let busy = busy(inputs)?;
+        if self.is_preview {
+            let warning = busy.map(|why| format!("the command fails while {why}"));
+            let warning = warning.filter(|warning| !self.set.warnings.contains(warning));
+            self.set.warnings.extend(warning);
+            let is_pending = is_running_vm && change.is_pending && change.live.is_empty();
+            return Ok(self.add_change(from, to, is_pending));
+        }
+        if let Some(why) = busy {
+            let why = format!("{why}; run the command again later");
+            return Err(Refusal::Conflict(why));
+        }
+        self.stage = Stage::ReadBack { from, to };
+        Ok(Plan {
+            commits: live_memory(&change),
+            ..Plan::of(steps(guest.config.kind(), change))
+        })
+    }
+}
+
+fn steps(kind: GuestKind, change: Box<ResizePlan>) -> Vec<Step> {
+    let mut steps = Vec::new();
+    if kind == GuestKind::Qemu {
+        let live = change.live.clone();
+        steps.push(Step::Edit(FileEdit::Resize(change)));
+        if !live.is_empty() {
+            let waits = "it may get its new size only with its next power cycle";
+            steps.push(Step::Optional(Box::new(Step::ApplyPending(live)), waits));
+        }
+    } else {
+        let setting = |(name, value): (&String, &Option<String>)| match value {
+            Some(value) => Setting::new(name, value),
+            None => Setting::new("delete", name),
+        };
+        steps.push(Step::Record(RecordChange::BeginResize(change.clone())));
+        steps.extend((!change.values.is_empty()).then(|| match change.to {
+            Amount::Cpu(_) => Step::Configure(change.values.iter().map(setting).collect()),
+            Amount::Memory(size) => Step::ResizeContainer(size),
+        }));
+        steps.push(Step::Record(RecordChange::EndResize(change)));
+    }
+    steps.push(Step::UpdateNotes);
+    steps
+}
+
+/// The memory that `change` gives to a running VM at once.
+fn live_memory(change: &ResizePlan) -> Option<Mib> {
+    match change.to {
+        Amount::Memory(size) if !change.live.is_empty() => Some(size),
+        _ => None,
+    }
+}
+
+/// The reason why the node cannot take `change`, if it adds memory now or at the next start.
+fn lack_of_memory<F>(
+    inputs: &Inputs<'_, F>,
+    change: &ResizePlan,
+) -> Result<Option<String>, Refusal> {
+    let Amount::Memory(to) = change.to else {
+        return Ok(None);
+    };
+    let more = to.saturating_sub(inputs.guest.owner.most_memory());
+    if more == Mib::ZERO && change.live.is_empty() {
+        return Ok(None);
+    }
+    Ok(match inputs.memory()? {
+        Ok(account) => {
+            let at_once = live_memory(change).map(|size| account.added_by(inputs.guest.vm, size));
+            let lacks = account.lacks(at_once.unwrap_or(more));
+            lacks.map(|lacks| format!("the node lacks {lacks} for {to}"))
+        }
+        Err(why) => Some(format!(
+            "it is unknown whether the node has the memory for {to} ({why})"
+        )),
+    })
+}
+
+/// The reason why the configuration must not be written now.
+fn busy(inputs: &Inputs<'_, impl SharedFiles>) -> Result<Option<OutcomeCause>, Refusal> {
+    let moving = HaStatus::read(inputs.files)?.blocking_state(inputs.guest.vm);
+    let moving = moving.filter(|state| MOVING.contains(&state.as_str()));
+    let locked = inputs.guest.config.lock.clone().map(OutcomeCause::Locked);
+    Ok(locked.or(moving.map(OutcomeCause::HaState)))
+}
+
+/// The reason why a container cannot be set to the size of `change`.
+fn container_obstacle<F>(
+    inputs: &Inputs<'_, F>,
+    change: &ResizePlan,
+    is_undo: bool,
+) -> Result<Option<String>, Refusal> {
+    if !sets_container(inputs.guest, change) {
+        return Ok(None);
+    }
+    let lever = match change.to {
+        Amount::Memory(_) => Lever::Limit,
+        Amount::Cpu(_) if change.values.contains_key("cores") => Lever::Cores,
+        Amount::Cpu(_) => Lever::Quota,
+    };
+    let can = inputs.container()?.can.container.get(&lever);
+    // The error of a reading means that it is unknown whether the container runs.
+    let obstacle = can.and_then(|can| can.obstacle());
+    let obstacle = obstacle.filter(|why| !is_undo || matches!(why, CapabilityCause::Text(_)));
+    Ok(obstacle.map(ToString::to_string))
+}
+
+fn sets_container(guest: &OwnedConfig, change: &ResizePlan) -> bool {
+    guest.config.kind() == GuestKind::Lxc && !change.values.is_empty()
+}
+
+/// The reason why the memory of `change` is too little for a guest with this `need`.
+fn too_small(guest: &OwnedConfig, change: &ResizePlan, need: Mib, is_undo: bool) -> Option<String> {
+    let Amount::Memory(size) = change.to else {
+        return None;
+    };
+    let is_too_small = match is_undo {
+        true => sets_container(guest, change) && need >= size,
+        false => size.as_f64() < change.from.value() && need.as_f64() > size.as_f64() * MOST_NEEDED,
+    };
+    is_too_small.then(|| format!("it needs {need} now, so {size} would be too little"))
+}
+
+/// The reason why the agent would not leave `vm` at the size `to`.
+fn outside_limits(vm: VmId, to: Amount, [min, max]: [Option<Amount>; 2]) -> Option<String> {
+    let below = min.filter(|min| to.value() < min.value());
+    let above = max.filter(|max| to.value() > max.value());
+    let (end, limit) = (below.map(|min| ("min", min))).or(above.map(|max| ("max", max)))?;
+    let key = to.resource().key();
+    Some(format!(
+        "the agent would take it from {to} to its {key}.{end} of {limit}; change that first with `vm-autoscale manage {vm} --{key} MIN..MAX`"
+    ))
+}
+
+/// The minimum and the maximum of `resource` of a managed guest, if they are sizes and not percentages.
+fn fixed_limits(
+    inputs: &Inputs<'_, impl SharedFiles>,
+    resource: Resource,
+) -> Result<[Option<Amount>; 2], Refusal> {
+    let Selection::Managed(own) = inputs.settings.selection(&inputs.candidate()?) else {
+        return Ok([None; 2]);
+    };
+    let own = inputs.guest.with_limits(inputs.files, own)?;
+    Ok(match resource {
+        Resource::Cpu if own.cpu.method != CpuMethod::Off => {
+            [own.cpu.min, own.cpu.max].map(|limit| limit.map(Amount::Cpu))
+        }
+        Resource::Memory if own.memory.method != MemoryMethod::Off => {
+            [own.memory.min, own.memory.max].map(|limit| limit.map(Amount::Memory))
+        }
+        _ => [None; 2],
+    })
+}

@@ -1,0 +1,285 @@
+//! The commands on files in memory. No step runs, unless a test makes it.
+
+#[path = "../../../tests/models/files_in_memory.rs"]
+mod files;
+
+use files::Files;
+use vm_autoscale_cluster::{OwnedConfig, Resize, authorize, config_path, record_intent};
+use vm_autoscale_model::{
+    Actor, Amount, MemoryAccount, NodeName, Resource, Settings, Size, SizesSet, VmId,
+};
+use vm_autoscale_observe::VmReadings;
+use vm_autoscale_pve::config_file::ConfigLines;
+use vm_autoscale_pve::{Datacenter, StartNode, StartNodes};
+
+use super::*;
+
+const PLAIN: &str = "cores: 2\nmemory: 8192\nostype: l26\ntags: autoscale\n";
+/// A prepared VM of 2 GiB, which can get 12 GiB while it runs.
+const PREPARED: &str = "balloon: 2048\ncores: 2\nmemory: 12288\nostype: l26\nshares: 0\n";
+
+fn node() -> NodeName {
+    "pve1".parse().unwrap()
+}
+
+fn vm() -> VmId {
+    "101".parse().unwrap()
+}
+
+/// A node with one running VM, whose monitor does not answer.
+struct Node {
+    files: Files,
+    readings: CommandReadings,
+}
+
+impl Node {
+    fn with(config: &str) -> Self {
+        let files = Files::default();
+        files.put(&config_path(&node(), vm()), Some(config));
+        let running = VmReadings {
+            at: Default::default(),
+            answers: Some(Err("timed out".to_owned())),
+            vcpus: None,
+            deflates_on_oom: false,
+        };
+        let readings = CommandReadings {
+            vm: Some(Ok(running)),
+            ..CommandReadings::default()
+        };
+        Self { files, readings }
+    }
+
+    /// A VM with `config` whose balloon the agent has set to 2 GiB.
+    fn reduced(config: &str) -> Self {
+        let this = Self::with(config);
+        let options = [("shares", "0".to_owned()), ("balloon", "2048".to_owned())];
+        let now = this.guest().at;
+        authorize(&this.files, &node(), vm(), now).unwrap();
+        record_intent(&this.files, &node(), vm(), &options, now).unwrap();
+        for (name, value) in options {
+            this.set(name, &value);
+        }
+        this
+    }
+
+    /// The same node with this much `free` memory, in MiB. The account has the VM with the size in its file.
+    fn free(mut self, free: f64) -> Self {
+        self.readings.memory = Some(Ok(MemoryAccount {
+            free: Size(free),
+            vms: [(vm(), self.guest().config.memory_given())].into(),
+        }));
+        self
+    }
+
+    fn set(&self, name: &str, value: &str) {
+        let mut lines = ConfigLines::new(&self.guest().text);
+        lines.set_now(name, Some(value));
+        self.files
+            .put(&config_path(&node(), vm()), Some(&lines.text()));
+    }
+
+    fn guest(&self) -> OwnedConfig {
+        OwnedConfig::read(&self.files, &node(), vm()).unwrap()
+    }
+
+    /// The next plan of `command`. Planning must write nothing.
+    fn plan(&self, command: &mut impl GuestCommand) -> Result<Plan, Refusal> {
+        let version = self.files.version.get();
+        let here = StartNode {
+            cpus: Some(16),
+            limits: Default::default(),
+        };
+        let plan = command.plan(&Inputs {
+            files: &self.files,
+            guest: &self.guest(),
+            settings: &Settings::default(),
+            datacenter: Ok(Datacenter::default()),
+            places: Ok(StartNodes {
+                here,
+                others: Vec::new(),
+                memory: Some(Mib::gib(64)),
+            }),
+            readings: &self.readings,
+        });
+        assert_eq!(self.files.version.get(), version);
+        plan
+    }
+
+    /// The memory that the first plan of a release commits.
+    fn release(&self, force: bool) -> Result<Option<Mib>, Refusal> {
+        let plan = self.plan(&mut Release::new(vm(), Actor::Root, force));
+        plan.map(|plan| plan.commits)
+    }
+
+    /// Runs `order`, and makes the steps that set memory. Returns the answer, and the memory that was committed.
+    fn rightsize(&self, order: Resize, is_preview: bool) -> (SizesSet, Option<Mib>) {
+        let (mut command, mut commits) = (Rightsize::new(vm(), [order], is_preview), None);
+        loop {
+            let (guest, plan) = (self.guest(), self.plan(&mut command).unwrap());
+            assert!(!is_preview || plan.steps.is_empty());
+            commits = commits.or(plan.commits);
+            for step in plan.steps {
+                match step {
+                    Step::Edit(edit) => {
+                        drop(edit.apply(&self.files, &guest, &guest, true).unwrap())
+                    }
+                    Step::Optional(step, _) => {
+                        let Step::ApplyPending(live) = *step else {
+                            panic!("{step:?}")
+                        };
+                        live.iter()
+                            .for_each(|set| self.set(&set.option, &set.value));
+                    }
+                    _ => {}
+                }
+            }
+            if plan.is_last {
+                return (command.set, commits);
+            }
+        }
+    }
+}
+
+fn to_gib(size: u64) -> Resize {
+    Resize::To(Amount::Memory(Mib::gib(size)))
+}
+
+#[test]
+fn a_release_gives_only_the_memory_that_the_account_has() {
+    let (reduced, all) = (|| Node::reduced(PLAIN), Ok(Some(Mib(8192))));
+    let needs_account = Err(Refusal::Needs(Needed::Memory));
+    assert_eq!(reduced().release(false), needs_account);
+    assert_eq!(reduced().free(6144.0).release(false), all);
+    let lacks = Err(Refusal::LacksMemory(Mib(2844)));
+    assert_eq!(reduced().free(3300.0).release(false), lacks);
+    assert_eq!(reduced().release(true), all);
+
+    let mut unknown = reduced();
+    unknown.readings.memory = Some(Err("no meminfo".to_owned()));
+    let refusal = unknown.release(false);
+    assert!(matches!(&refusal, Err(Refusal::Failed(why)) if why.contains("no meminfo")));
+}
+
+#[test]
+fn a_release_asks_only_for_memory_on_which_the_vm_can_rely() {
+    assert_eq!(Node::with(PLAIN).release(false), Ok(None));
+    let auto_ballooned = Node::reduced(&format!("balloon: 3072\n{PLAIN}")).free(1024.0);
+    assert_eq!(auto_ballooned.release(false), Ok(Some(Mib(3072))));
+
+    let with_dimms = Node::reduced(PLAIN);
+    let options = [("memory", "10240".to_owned())];
+    let now = with_dimms.guest().at;
+    record_intent(&with_dimms.files, &node(), vm(), &options, now).unwrap();
+    with_dimms.set("memory", "10240");
+    assert_eq!(with_dimms.guest().owner.memory, Mib(8192));
+    assert_eq!(with_dimms.release(true), Ok(Some(Mib(10240))));
+}
+
+#[test]
+fn a_release_waits_for_a_lock_and_for_the_quorum() {
+    let mut node = Node::with(&format!("lock: backup\n{PLAIN}"));
+    let waits_for = |node: &Node, word| {
+        let refusal = node.release(false);
+        matches!(refusal, Err(Refusal::Failed(why)) if why.contains(word))
+    };
+    assert!(waits_for(&node, "backup"));
+    node.files.lacks_quorum = true;
+    assert!(waits_for(&node, "quorum"));
+}
+
+#[test]
+fn a_release_restores_the_sizes_before_it_removes_its_tag_and_leaves_other_tags_as_written() {
+    let commands = |tags: &str| {
+        let node = Node::reduced(&PLAIN.replace("autoscale", tags));
+        let (mut release, mut lines) = (Release::new(vm(), Actor::Root, true), Vec::new());
+        loop {
+            let plan = node.plan(&mut release).unwrap();
+            let commands = plan.steps.iter().flat_map(|step| match step {
+                Step::Restore(commands) => commands.clone(),
+                Step::RemoveTags(command) => vec![command.clone()],
+                _ => Vec::new(),
+            });
+            lines.extend(commands.map(|command| command.command(Default::default(), vm())));
+            if plan.is_last {
+                assert!(matches!(plan.steps.last(), Some(Step::Forget(_))));
+                assert_eq!(
+                    lines[..2],
+                    ["qm set 101 --delete shares", "qm set 101 --delete balloon"]
+                );
+                return lines.split_off(2).join("\n");
+            }
+        }
+    };
+    assert_eq!(
+        commands("Prod;AutoScale;Ubuntu-24.04"),
+        "qm set 101 --tags 'Prod;Ubuntu-24.04'"
+    );
+    assert_eq!(
+        commands("zeta;autoscale;Alpha"),
+        "qm set 101 --tags 'zeta;Alpha'"
+    );
+    assert_eq!(commands("autoscale"), "qm set 101 --delete tags");
+    assert_eq!(commands("Prod;autoscale-node"), "");
+}
+
+#[test]
+fn rightsize_raises_a_running_vm_only_into_free_memory_and_its_preview_agrees() {
+    for is_preview in [true, false] {
+        let full = Node::with(PREPARED).free(1024.0);
+        let (set, commits) = full.rightsize(to_gib(10), is_preview);
+        assert_eq!(set.left_out[0].why, "the node lacks 7 GiB for 10 GiB");
+        assert_eq!((set.memory, commits), (None, None));
+        assert_eq!(full.guest().text, PREPARED);
+
+        let free = Node::with(PREPARED).free(8192.0);
+        let (set, commits) = free.rightsize(to_gib(10), is_preview);
+        assert!(set.memory.is_some_and(|change| !change.staged), "{set:?}");
+        assert_eq!(commits, (!is_preview).then_some(Mib::gib(10)));
+    }
+}
+
+#[test]
+fn a_smaller_size_needs_no_account() {
+    let (set, commits) = Node::with(PLAIN).rightsize(to_gib(4), false);
+    assert!(set.done && commits.is_none(), "{set:?}");
+}
+
+#[test]
+fn an_undo_for_which_the_node_lacks_memory_waits_for_the_power_cycle() {
+    for (free, is_pending) in [(6144.0, false), (6000.0, true)] {
+        let node = Node::with(&PREPARED.replace("2048", "8192"));
+        node.rightsize(to_gib(2), false);
+        // The power cycle.
+        node.set("balloon", "2048");
+        let node = node.free(free);
+        let (set, commits) = node.rightsize(Resize::Undo(Resource::Memory), false);
+        assert_eq!(set.memory.map(|change| change.staged), Some(is_pending));
+        assert_eq!(commits.is_none(), is_pending);
+    }
+}
+
+#[test]
+fn prepare_records_its_intent_first_and_its_preview_has_the_same_settings() {
+    let node = Node::with(PLAIN);
+    let order = PrepareOrder {
+        vm: vm(),
+        deflate_on_oom: false,
+        only_needed: false,
+        limits: Default::default(),
+    };
+    let mut preview = Prepare::new(order, true);
+    let plan = node.plan(&mut preview).unwrap();
+    assert!(plan.is_last && plan.steps.is_empty() && preview.prepared.has_changes());
+
+    let mut command = Prepare::new(order, false);
+    let repair = node.plan(&mut command).unwrap().steps;
+    assert!(matches!(repair[..], [Step::Repair { .. }]));
+    let steps = node.plan(&mut command).unwrap().steps;
+    assert!(
+        matches!(
+            &steps[..2],
+            [Step::Record(RecordChange::BeginPreparation { .. }), Step::Configure(set)] if *set == preview.prepared.set
+        ),
+        "{steps:?}"
+    );
+}

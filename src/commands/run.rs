@@ -1,0 +1,138 @@
+//! Runs a [`GuestCommand`] on this node: reads its inputs, asks for its plans, and has the executor make their steps.
+
+use std::sync::Arc;
+
+use super::account::Commitment;
+use super::{Context, next_start};
+use vm_autoscale_api::{ApiProblem, ProblemCode};
+use vm_autoscale_cluster::{Denied, Mounted, OwnedConfig, may_fail_over};
+use vm_autoscale_host::pools;
+use vm_autoscale_model::present::detail;
+use vm_autoscale_model::{OutcomeCause, VmId};
+use vm_autoscale_observe::{ContainerReadings, VmReadings, start_nodes};
+use vm_autoscale_plans::{CommandReadings, GuestCommand, Inputs, Needed, Plan, Refusal};
+use vm_autoscale_pve::Datacenter;
+
+/// Runs `command` for `vm` to its end. The command then has its answer, and after an error what it has done so far.
+///
+/// # Errors
+/// The command was refused, or a step failed. Earlier steps are not reverted.
+pub(super) async fn run_command<C: GuestCommand + Send + 'static>(
+    context: &Context,
+    vm: VmId,
+    command: &mut C,
+) -> Result<(), Refusal> {
+    let (mut readings, mut commitment) = (CommandReadings::default(), None);
+    loop {
+        let (guest, plan) = next_plan(context, vm, command, &mut readings, &mut commitment).await?;
+        let guest = Arc::new(guest);
+        for step in &plan.steps {
+            let result = context.executor.run_step(&guest, step);
+            let result = Box::pin(result).await?;
+            next_start::log(vm, &result.repairs);
+            command.note(result);
+        }
+        if plan.is_last {
+            return Ok(());
+        }
+    }
+}
+
+/// The next plan of `command`, with the guest for which it was made. Takes the `readings` that the plan asks for, and
+/// stores the `commitment` of its memory.
+async fn next_plan<C: GuestCommand + Send + 'static>(
+    context: &Context,
+    vm: VmId,
+    command: &mut C,
+    readings: &mut CommandReadings,
+    commitment: &mut Option<Commitment>,
+) -> Result<(OwnedConfig, Plan), Refusal> {
+    // No other command gets the account until this one has committed its memory.
+    let mut _turn = None;
+    readings.memory = None;
+    loop {
+        let mut next = command.clone();
+        let plan = move |inputs: &Inputs<'_, Mounted>| next.plan(inputs).map(|plan| (next, plan));
+        let (guest, planned) = with_inputs(context, vm, readings.clone(), plan).await?;
+        let (layout, config) = (&context.layout, &guest.config);
+        match planned {
+            Ok((next, plan)) => {
+                if let Some((account, size)) = context.account.as_ref().zip(plan.commits) {
+                    // An earlier commitment ends first.
+                    *commitment = None;
+                    *commitment = Some(account.commit(vm, size));
+                }
+                *command = next;
+                return Ok((guest, plan));
+            }
+            Err(Refusal::Needs(Needed::Vm)) => {
+                readings.vm = Some(VmReadings::read(layout, vm, config).await);
+            }
+            Err(Refusal::Needs(Needed::Container)) => {
+                readings.container = Some(ContainerReadings::read(layout, vm, config).await);
+            }
+            Err(Refusal::Needs(Needed::Memory)) => {
+                let account;
+                (_turn, account) = context.memory_account().await;
+                readings.memory = Some(account);
+            }
+            Err(refusal) => return Err(refusal),
+        }
+    }
+}
+
+/// Reads the files about `vm`, and calls `work` with them in a thread that may block.
+///
+/// # Errors
+/// The guest is not on this node, or cannot be read.
+pub(super) async fn with_inputs<T: Send + 'static>(
+    context: &Context,
+    vm: VmId,
+    readings: CommandReadings,
+    work: impl FnOnce(&Inputs<'_, Mounted>) -> T + Send + 'static,
+) -> Result<(OwnedConfig, T), Refusal> {
+    let (layout, node) = (context.layout.clone(), context.node.clone());
+    let settings = Arc::clone(&context.settings);
+    let read = pools::PLANS.run(move || {
+        let files = Mounted::new(layout.clone());
+        let guest = OwnedConfig::read(&files, &node, vm).map_err(|why| match why {
+            Denied::State(OutcomeCause::LeftNode(_)) => {
+                Refusal::Conflict(format!("guest {vm} has no configuration on node {node}"))
+            }
+            why => why.into(),
+        })?;
+        let datacenter = Datacenter::read_for(&layout, &settings.select);
+        let result = work(&Inputs {
+            files: &files,
+            guest: &guest,
+            settings: &settings,
+            datacenter: datacenter.map_err(|why| why.to_string()),
+            places: start_nodes(&layout, may_fail_over(&files, vm)),
+            readings: &readings,
+        });
+        Ok((guest, result))
+    });
+    read.await
+        .map_err(|why| Refusal::Unavailable(format!("cannot read /etc/pve: {why}")))?
+}
+
+/// The answer of the API to a command for `vm` that has ended with `refusal`.
+pub(super) fn problem(vm: VmId, refusal: Refusal) -> ApiProblem {
+    let (code, message) = match refusal {
+        Refusal::Conflict(why) => (ProblemCode::Conflict, why),
+        Refusal::Unavailable(why) => (ProblemCode::Unavailable, why),
+        Refusal::Failed(why) => (ProblemCode::Failed, why),
+        Refusal::LacksMemory(lacks) => (ProblemCode::Conflict, detail::release_lacks_memory(lacks)),
+        Refusal::Needs(reading) => (
+            ProblemCode::Failed,
+            format!("the reading {reading:?} is missing"),
+        ),
+        Refusal::OnlyRoot => (
+            ProblemCode::Forbidden,
+            format!(
+                "only root@pam can change args of VM {vm}, which deflate-on-oom is part of; ask root to run the command"
+            ),
+        ),
+    };
+    ApiProblem::new(code, message)
+}
