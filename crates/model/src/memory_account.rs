@@ -19,22 +19,23 @@ impl MemoryAccount {
     /// The memory that the node lacks for `more`, if any.
     pub fn lacks(&self, more: Mib) -> Option<Mib> {
         let lacks = (Size::from(more) - self.free).max(Size::ZERO).to_mib();
-        (more > Mib::ZERO && lacks > Mib::ZERO).then_some(lacks)
+        (lacks > Mib::ZERO).then_some(lacks)
     }
 
-    /// The further memory that `vm` can occupy with `size`. It is zero for a VM that does not run.
-    pub fn added_by(&self, vm: VmId, size: Mib) -> Mib {
-        let counted = self.vms.get(&vm);
-        counted.map_or(Mib::ZERO, |counted| size.saturating_sub(*counted))
+    /// The memory that the node lacks if `vm` keeps `size` from now on. A VM that does not run takes none.
+    ///
+    /// This also checks a VM that is counted with that size already. It has all its memory while it boots, but only until
+    /// its balloon driver runs.
+    pub fn lacks_for(&self, vm: VmId, size: Mib) -> Option<Mib> {
+        self.lacks(size.saturating_sub(*self.vms.get(&vm)?))
     }
 
-    /// Counts `vm` with at least `size`.
+    /// Counts `vm` with at least `size`, if it runs.
     pub fn commit(&mut self, vm: VmId, size: Mib) {
-        let added = self.added_by(vm, size);
-        self.free -= added.into();
-        self.vms
-            .entry(vm)
-            .and_modify(|counted| *counted = *counted + added);
+        if let Some(counted) = self.vms.get_mut(&vm) {
+            self.free -= size.saturating_sub(*counted).into();
+            *counted = size.max(*counted);
+        }
     }
 
     /// The memory that is committed beyond what the node has, and few VMs whose stop or migration frees that much: the
@@ -76,13 +77,14 @@ mod tests {
     fn committed_memory_is_not_given_again() {
         let (mut account, size) = (account(6.0, &[2, 2]), Mib::gib(8));
         let mut raise = |id| {
-            let lacks = account.lacks(account.added_by(vm(id), size));
+            let lacks = account.lacks_for(vm(id), size);
             account.commit(vm(id), size);
             lacks
         };
         assert_eq!(raise(101), None);
+        assert_eq!(raise(101), None, "it counts once");
         assert_eq!(raise(102), Some(Mib::gib(6)));
-        assert_eq!(raise(101), None, "it has its size");
+        assert_eq!(raise(102), Some(Mib::gib(6)), "it may be booting");
         assert_eq!(raise(103), None, "it does not run");
     }
 

@@ -96,7 +96,7 @@ impl Release {
             let account = inputs.memory()?.as_ref().map_err(|why| {
                 format!("it is unknown whether the node has the memory for the VM's configured {size} ({why}); --force does not check that")
             })?;
-            if let Some(lacks) = account.lacks(account.added_by(vm, size)) {
+            if let Some(lacks) = account.lacks_for(vm, size) {
                 return Err(Refusal::LacksMemory(lacks));
             }
         }

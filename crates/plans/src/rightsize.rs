@@ -229,8 +229,10 @@ fn lack_of_memory<F>(
     }
     Ok(match inputs.memory()? {
         Ok(account) => {
-            let at_once = live_memory(change).map(|size| account.added_by(inputs.guest.vm, size));
-            let lacks = account.lacks(at_once.unwrap_or(more));
+            let lacks = match live_memory(change) {
+                Some(size) => account.lacks_for(inputs.guest.vm, size),
+                None => account.lacks(more),
+            };
             lacks.map(|lacks| format!("the node lacks {lacks} for {to}"))
         }
         Err(why) => Some(format!(
