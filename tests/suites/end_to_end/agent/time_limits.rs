@@ -106,20 +106,31 @@ fn a_start_ends_with_the_reason_and_replaces_nothing_if_the_disk_hangs() {
 
 #[test]
 fn a_release_of_all_vms_ends_although_the_process_of_another_vm_hangs() {
-    let reduced = Vm::new(101).without_hotplug().without("balloon");
-    let node = Node::with([reduced.uses_memory(200.0), Vm::new(102).without("tags")]);
+    let reduced = |id| {
+        let vm = Vm::new(id).without_hotplug().without("balloon");
+        vm.uses_memory(200.0)
+    };
+    let node = Node::with([reduced(101), Vm::new(102).without("tags"), reduced(103)]);
     node.write_config(&format!("{QUICK}    memory: {{max: 75%}}\n"));
     let daemon = node.daemon();
-    eventually("the VM is reduced", || {
-        node.conf(101).contains("balloon: 3072\n") && code(&daemon, 101, "memory") != "in_progress"
-    });
+    for vm in [101, 103] {
+        eventually("the VM is reduced", || {
+            node.conf(vm).contains("balloon: 3072\n")
+                && code(&daemon, vm, "memory") != "in_progress"
+        });
+    }
+    daemon.stop();
     hang_process(&node, 102);
-    let run = node.agent(["release", "--all"]);
-    let why = "it is unknown whether the node has room";
-    assert!(run.code == Some(3) && run.stderr.contains(why), "{run:?}");
-    node.agent(["release", "--all", "--force"]);
-    eventually("the VM has its size", || {
-        node.vm(101).balloon_target_mib == 4096
+    let run = node.agent(["release", "101", "--offline"]);
+    let why = "it is unknown whether the node has the memory";
+    assert!(run.code == Some(1) && run.stderr.contains(why), "{run:?}");
+    node.agent(["release", "101", "--offline", "--force"]);
+
+    // The daemon counts a VM that does not answer with all its memory.
+    let _daemon = node.daemon();
+    node.agent(["release", "--all"]).succeeded();
+    eventually("the VMs have their sizes", || {
+        [101, 103].map(|vm| node.vm(vm).balloon_target_mib) == [4096; 2]
     });
 }
 

@@ -25,6 +25,10 @@ profiles:
     for vm in VMS {
         crate::hand::applied(&daemon, vm, "memory");
     }
+    // A VM counts with all its memory from a change until its monitor has answered again.
+    daemon.eventually("the agent has read the new sizes", |state| {
+        state["host"]["room"]["can_start"].as_u64() >= Some(OWN - REDUCED)
+    });
     (node, daemon)
 }
 
