@@ -1,4 +1,4 @@
-//! The bad days of a node: reboots, failovers, migrations, overload, and scripts that run before a start.
+//! The bad days of a node: reboots, failovers, migrations, backups, overload, and scripts that run before a start.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -126,6 +126,23 @@ impl Node {
         self.begin_migration(vm, MIGRATION_MIB_PER_S, None);
         self.switch_over(vm);
         self.set_conf(vm, "lock", None);
+    }
+
+    /// Begins the backup of `vm`, and waits for its QEMU. That of a stopped VM stays in `prelaunch`.
+    #[track_caller]
+    pub fn begin_backup(&self, vm: u32) {
+        self.control(&Command::BeginBackup { vm });
+        eventually(&format!("VM {vm} has a QEMU"), || {
+            let truth = self.truth_now();
+            assert_eq!(truth.node.failed_starts.get(&vm), None);
+            self.path(&format!("run/qemu-server/{vm}.qmp")).exists()
+        });
+    }
+
+    /// Ends the backup of `vm`, and a QEMU that is still in `prelaunch`.
+    #[track_caller]
+    pub fn end_backup(&self, vm: u32) {
+        self.control(&Command::EndBackup { vm });
     }
 
     /// Makes each later `qm`, `pct` and `pvesh` slower by `time`, such as [`SLOW_QM`].

@@ -40,6 +40,21 @@ pub enum Command {
         /// VMID.
         vm: u32,
     },
+    /// Starts QEMU with the option `-S`. It stays in the state `prelaunch` until [`Command::Resume`] lets the guest boot.
+    Prelaunch {
+        /// VMID.
+        vm: u32,
+    },
+    /// Locks a VM for a backup. For a stopped VM, also runs the hookscript and starts a QEMU in `prelaunch`, as `vzdump` does.
+    BeginBackup {
+        /// VMID.
+        vm: u32,
+    },
+    /// Ends the QEMU of a backup if it is still in `prelaunch`, and removes the lock.
+    EndBackup {
+        /// VMID.
+        vm: u32,
+    },
     /// Starts QEMU as it is at the end of a live migration. The configuration file must be on this node.
     Receive {
         /// VMID.

@@ -2,7 +2,8 @@
 //!
 //! `pct`, pvestatd and others write the files with the limits. The node reads these files, and writes the files that
 //! the kernel generates. The effects at each limit were measured with a real kernel: above the hard limit, it kills a
-//! process within a second; at the soft limit, it drops file cache, which is then read again.
+//! process within a second; at the soft limit, it drops file cache, which is then read again. Old files fill the
+//! rest of the limit. To read one of them again is a refault too, but the container hardly stalls for it.
 //!
 //! Files on ZFS are cached by the ARC of the node, which no control group is charged for.
 
@@ -25,6 +26,10 @@ const KERNEL_MIB: f64 = 4.0;
 const RECOVERS_S: f64 = 10.0;
 /// The share of the files without room in the cache that is read again each second.
 const READ_AGAIN: f64 = 0.5;
+/// The seconds for which a process stalls while the kernel drops one MiB of old files. The recordings have 0.7 to 1 ms.
+const STALL_S_PER_MIB: f64 = 0.0008;
+/// The number of times that a process exceeds `memory.high` while it reads one MiB at that limit, as recorded.
+const HIGH_EVENTS_PER_MIB: f64 = 4.0;
 /// The number of pages in a mebibyte.
 const PAGES: f64 = 256.0;
 
@@ -44,7 +49,13 @@ pub(crate) struct Limits {
 pub(crate) struct Memory {
     pub(crate) anonymous: f64,
     pub(crate) shared: f64,
+    /// The page cache, including `old_files`.
     pub(crate) cache: f64,
+    /// The cached files that no process uses any more.
+    old_files: f64,
+    /// The totals of [`Wants`] in the last step.
+    read_once: f64,
+    reread: f64,
     pub(crate) swapped: f64,
     pub(crate) refaults: f64,
     pub(crate) high: u64,
@@ -83,6 +94,14 @@ impl Memory {
         self.cache = wants.files.min(room);
         let missing = wants.files - self.cache;
         let mut waited = if self.swapped > 0.0 { 0.1 } else { 0.0 };
+        let dropped = self.read_old_files(wants, room - self.cache);
+        self.cache += self.old_files;
+        let events = (dropped * HIGH_EVENTS_PER_MIB).ceil() as u64;
+        match soft < hard {
+            true => self.high += events,
+            false => self.max += events,
+        }
+        waited += dropped * STALL_S_PER_MIB / dt.max(1e-9);
         if missing > wants.files * 0.05 {
             self.refaults += missing * READ_AGAIN * PAGES * dt;
             self.high += 1;
@@ -94,6 +113,17 @@ impl Memory {
         }
         waited.min(1.0)
     }
+
+    /// Reads the files that are used only once into the `room` that is left. Returns the MiB that these reads pushed out.
+    fn read_old_files(&mut self, wants: Wants, room: f64) -> f64 {
+        let first = (wants.read_once - self.read_once).max(0.0);
+        let again = (wants.reread - self.reread).max(0.0);
+        (self.read_once, self.reread) = (wants.read_once, wants.reread);
+        self.refaults += again * PAGES;
+        let all = self.old_files.min(room) + first + again;
+        self.old_files = all.min(room);
+        all - self.old_files
+    }
 }
 
 /// The demand of the processes without any limits, in MiB.
@@ -102,6 +132,9 @@ struct Wants {
     anonymous: f64,
     shared: f64,
     files: f64,
+    /// The totals of the files that were read once, and that were read again after the kernel had dropped them.
+    read_once: f64,
+    reread: f64,
 }
 
 /// A running container.
@@ -123,6 +156,8 @@ pub(crate) struct Container {
     cpu_stat: CpuStat,
     cpu_pressure: Pressure,
     memory_pressure: Pressure,
+    /// The share of the last step in which processes waited for memory.
+    pub(crate) stalled: f64,
 }
 
 impl Container {
@@ -175,6 +210,7 @@ impl Container {
             cpu_stat: CpuStat::default(),
             cpu_pressure: Pressure::default(),
             memory_pressure: Pressure::default(),
+            stalled: 0.0,
         };
         container.write(layout)?;
         layout.replace_at(&group.join("cgroup.events"), "populated 1\nfrozen 0\n")?;
@@ -240,17 +276,16 @@ impl Container {
     /// Simulates `dt` seconds, in which the container had this demand and used `used` cores.
     pub(crate) fn advance(&mut self, now: f64, dt: f64, claim: Claim, used: f64) {
         let age = now - self.demand_since;
+        let charged = |mib: f64| if self.on_zfs { 0.0 } else { mib };
         let wants = Wants {
             anonymous: self.demand.memory_mib(age),
             shared: self.demand.shmem_mib(age),
-            files: if self.on_zfs {
-                0.0
-            } else {
-                self.demand.files_mib
-            },
+            files: charged(self.demand.files_mib),
+            read_once: charged(self.demand.read_once_mib(age)),
+            reread: charged(self.demand.reread_mib(age)),
         };
-        let waited = self.memory.advance(self.limits, wants, (now, dt));
-        self.memory_pressure.advance(waited, waited / 2.0, dt);
+        self.stalled = self.memory.advance(self.limits, wants, (now, dt));
+        (self.memory_pressure).advance(self.stalled, self.stalled / 2.0, dt);
         self.cpu_stat.advance(claim, used, self.quota.period, dt);
         let missing = (claim.runnable - used).max(0.0) / claim.runnable.max(1e-9);
         self.cpu_pressure.advance(missing, missing, dt);
@@ -272,6 +307,7 @@ impl Container {
             bytes(memory.cache),
         );
         let kernel = bytes(KERNEL_MIB);
+        let active = (cache.saturating_sub(bytes(memory.old_files))) / 2;
         let group = group(layout, self.id);
         let kills = memory.oom_kills;
         let events = |kills_of_own: u64| {
@@ -297,8 +333,8 @@ impl Container {
                      workingset_refault_anon 0\nworkingset_refault_file {}\n",
                     cache + shmem,
                     anon + shmem,
-                    cache / 2,
-                    cache - cache / 2,
+                    cache - active,
+                    active,
                     memory.refaults as u64,
                 ),
             ),

@@ -49,6 +49,9 @@ impl Node {
             Command::Monitor { vm, state } => self.running(vm)?.monitor = state,
             Command::Start { vm } if self.is_container(vm) => self.start_container(vm)?,
             Command::Start { vm } => self.start(vm, Beginning::Boot)?,
+            Command::Prelaunch { vm } => self.start(vm, Beginning::Prelaunch)?,
+            Command::BeginBackup { vm } => self.begin_backup(vm)?,
+            Command::EndBackup { vm } => self.end_backup(vm)?,
             Command::Receive { vm } => self.start(vm, Beginning::Received)?,
             Command::Reboot { vm } => {
                 let vm = self.running(vm)?;
@@ -76,8 +79,8 @@ impl Node {
                 self.layout.replace(OVERLOAD_FILE, &seconds.to_string())?;
             }
             Command::Stop { vm } => self.stop(vm),
-            Command::Pause { vm } => self.running(vm)?.machine.running = false,
-            Command::Resume { vm } => self.running(vm)?.machine.running = true,
+            Command::Pause { vm } => self.running(vm)?.machine.set_running(false),
+            Command::Resume { vm } => self.running(vm)?.machine.set_running(true),
             Command::Quorum { quorate } => {
                 self.quorate = quorate;
                 self.write_members()?;

@@ -13,6 +13,8 @@ pub(crate) struct Demand {
     cpu: Series,
     memory: Series,
     shmem: Series,
+    read_once: Series,
+    reread: Series,
     /// The number of threads with CPU demand; `None` means the number of vCPUs.
     pub(crate) threads: Option<u32>,
     /// See [`Load::emulator_cpu`].
@@ -30,6 +32,8 @@ impl Demand {
             cpu: Series::new(&load.cpu)?,
             memory: Series::new(&load.memory_mib)?,
             shmem: Series::new(&load.shmem_mib)?,
+            read_once: Series::new(&load.read_once_mib)?,
+            reread: Series::new(&load.reread_mib)?,
             threads: load.threads,
             emulator_cpu: load.emulator_cpu.max(0.0),
             files_mib: load.files_mib.max(0.0),
@@ -50,6 +54,16 @@ impl Demand {
     /// The shared memory in MiB.
     pub(crate) fn shmem_mib(&self, age: f64) -> f64 {
         self.shmem.at(age)
+    }
+
+    /// See [`Load::read_once_mib`].
+    pub(crate) fn read_once_mib(&self, age: f64) -> f64 {
+        self.read_once.at(age)
+    }
+
+    /// See [`Load::reread_mib`].
+    pub(crate) fn reread_mib(&self, age: f64) -> f64 {
+        self.reread.at(age)
     }
 }
 

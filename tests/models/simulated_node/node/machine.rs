@@ -194,6 +194,8 @@ pub(crate) struct Machine {
     pub(crate) balloon: Option<Balloon>,
     /// Whether the guest runs.
     pub(crate) running: bool,
+    /// Whether QEMU was started with `-S`, and the guest has never run.
+    pub(crate) prelaunch: bool,
     /// The migration for which QEMU waits. The devices get their state at its end.
     pub(crate) incoming: Option<Incoming>,
     /// The requests to the guest that are not answered yet.
@@ -203,6 +205,22 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
+    /// The run state, as `query-status` names it.
+    pub(crate) fn run_state(&self) -> &'static str {
+        match (self.incoming, self.running, self.prelaunch) {
+            (Some(_), _, _) => "inmigrate",
+            (None, true, _) => "running",
+            (None, false, true) => "prelaunch",
+            (None, false, false) => "paused",
+        }
+    }
+
+    /// Pauses or resumes the guest.
+    pub(crate) fn set_running(&mut self, running: bool) {
+        self.running = running;
+        self.prelaunch &= !running;
+    }
+
     /// The maximum number of vCPUs.
     pub(crate) fn max_vcpus(&self) -> u32 {
         self.sockets * self.cores

@@ -126,11 +126,7 @@ fn rrd_line(id: u32, config: &Config, vm: Option<&Vm>, (at, now): (f64, u64)) ->
             "pve-vm-9.0/{id}:0:{name}:stopped:{template}:{now}:{cpus}:U:{configured}:U:0:0:U:U:U:U:U:U:U:U:U:U:U\n"
         );
     };
-    let status = if vm.machine.running {
-        "running"
-    } else {
-        "paused"
-    };
+    let status = vm.machine.run_state();
     let stats = vm.machine.balloon.as_ref().and_then(Balloon::reported);
     let resident = vm.charged();
     let used = stats.map_or(resident, |stats| stats.total - stats.free);

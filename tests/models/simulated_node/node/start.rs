@@ -94,6 +94,7 @@ impl Machine {
             backends: BTreeMap::new(),
             balloon: None,
             running: true,
+            prelaunch: false,
             incoming: None,
             requests: Vec::new(),
             next_tid: pid + 1,

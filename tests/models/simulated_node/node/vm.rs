@@ -11,6 +11,8 @@ use super::scenario::{GuestSpec, Load, MonitorState};
 
 /// The memory of QEMU itself in MiB. The recorded process had 170 MiB more than its guest.
 const EMULATOR_MIB: f64 = 170.0;
+/// The memory of a QEMU whose guest has never run, in MiB, as measured for a VM of 8 GiB.
+const PRELAUNCH_MIB: u64 = 40;
 
 /// The behaviour of a VM, which is not part of its configuration and is kept over a power cycle.
 #[derive(Debug, Clone, Default)]
@@ -29,6 +31,8 @@ const PID_FILE_AFTER_S: f64 = 1.0;
 pub(crate) enum Beginning {
     /// The guest boots.
     Boot,
+    /// The guest does not run, and boots when it is resumed.
+    Prelaunch,
     /// The guest has run on this node for `age_s` seconds.
     Settled { age_s: f64 },
     /// The guest has run on another node, and is here at once.
@@ -53,6 +57,7 @@ impl Beginning {
     pub(crate) fn options(self) -> &'static [&'static str] {
         match self {
             Self::Boot | Self::Settled { .. } => &[],
+            Self::Prelaunch => &["-S"],
             Self::Received | Self::Incoming { .. } => &["-incoming", "defer", "-S"],
         }
     }
@@ -133,9 +138,14 @@ impl Vm {
             let age_s = -PID_FILE_AFTER_S;
             (machine.incoming, machine.running) = (Some(Incoming { mib_per_s, age_s }), false);
         }
+        if let Beginning::Prelaunch = beginning {
+            (machine.prelaunch, machine.running) = (true, false);
+        }
         let spec = habits.guest.clone();
         let mut guest = match beginning {
-            Beginning::Boot => Guest::booting(spec, is_windows, &mut machine),
+            Beginning::Boot | Beginning::Prelaunch => {
+                Guest::booting(spec, is_windows, &mut machine)
+            }
             _ => Guest::settled(spec, &mut machine, &demand),
         };
         guest.is_windows = is_windows;
@@ -252,6 +262,9 @@ impl Vm {
 
     /// The memory that QEMU and the guest have touched, in bytes, without huge pages. It is in memory or in swap.
     pub(crate) fn touched(&self) -> u64 {
+        if self.machine.prelaunch {
+            return PRELAUNCH_MIB * MIB;
+        }
         let resident = self.guest.memory(&self.machine).resident;
         let guest = match self.machine.incoming {
             _ if self.machine.hugepages => 0.0,
@@ -274,7 +287,7 @@ impl Vm {
     /// The largest `memory.current` so far, in bytes.
     pub(crate) fn peak(&self) -> u64 {
         let most = ((self.guest.peak + EMULATOR_MIB) * MIB as f64) as u64 / 4096 * 4096;
-        match self.machine.hugepages {
+        match self.machine.hugepages || self.machine.prelaunch {
             true => self.charged(),
             false => most.max(self.charged()),
         }

@@ -60,7 +60,7 @@ pub(crate) fn change(session: &Session, name: &str, vmid: u32, skiplock: bool) -
     let _lock = store::lock(session, vmid)?;
     let (config, _) = store::load(session, vmid)?;
     match name {
-        "start" => start(session, vmid, config, skiplock),
+        "start" | "prelaunch" => start(session, name, vmid, config, skiplock),
         "suspend" => {
             if config.get("lock") != Some("backup") && !skiplock {
                 check_config_lock(&config)?;
@@ -73,13 +73,20 @@ pub(crate) fn change(session: &Session, name: &str, vmid: u32, skiplock: bool) -
         "reboot" => {
             stop(session, vmid, &config, skiplock)?;
             let (config, _) = store::load(session, vmid)?;
-            start(session, vmid, config, skiplock)
+            start(session, "start", vmid, config, skiplock)
         }
         _ => stop(session, vmid, &config, skiplock),
     }
 }
 
-fn start(session: &Session, vmid: u32, mut config: VmConfig, skiplock: bool) -> Done<()> {
+/// Starts QEMU. `word` is the command to the node: `start` or `prelaunch`.
+fn start(
+    session: &Session,
+    word: &str,
+    vmid: u32,
+    mut config: VmConfig,
+    skiplock: bool,
+) -> Done<()> {
     if config.flag("template") {
         return Err(Failure::died("you can't start a vm if it's a template"));
     }
@@ -106,7 +113,7 @@ fn start(session: &Session, vmid: u32, mut config: VmConfig, skiplock: bool) -> 
     {
         return Err(Failure::died("start failed: QEMU exited with code 1"));
     }
-    notify_node(session, vmid, "start")?;
+    notify_node(session, vmid, word)?;
     let socket = session.path(format!("run/qemu-server/{vmid}.qmp"));
     wait_until(session, || {
         store::running_pid(session, vmid).is_some() && socket.exists()

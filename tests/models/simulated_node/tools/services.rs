@@ -15,6 +15,13 @@ pub(crate) fn start(root: PathBuf, vmid: u32) -> Result<(), String> {
     })
 }
 
+/// Starts the QEMU through which `vzdump` reads the disks of a stopped VM.
+pub(crate) fn prelaunch(root: PathBuf, vmid: u32) -> Result<(), String> {
+    task(root, |session| {
+        power::change(session, "prelaunch", vmid, true)
+    })
+}
+
 /// The part of a migration from the node `source` that precedes the start of QEMU on this node.
 pub(crate) fn admit(root: PathBuf, vmid: u32, source: &str) -> Result<(), String> {
     task(root, |session| {

@@ -3,8 +3,10 @@
 
 #![allow(clippy::unwrap_used, reason = "what fails here fails the test")]
 
+mod backup;
 mod bad_days;
 mod cpu;
+mod pressure;
 mod qmp;
 
 use crate::support;

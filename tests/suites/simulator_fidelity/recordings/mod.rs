@@ -59,8 +59,16 @@ const LEFT_OUT: &[(&str, &str)] = &[
         "answers of pvedaemon: crates/api/src/access/tests.rs reads them",
     ),
     (
+        "backup/",
+        "QEMU during a backup: tests/suites/simulator_fidelity/node compares it",
+    ),
+    (
         "bad-days/",
         "boots, HA and migrations: tests/models/simulated_node and tests/suites/simulator_fidelity/node compare them",
+    ),
+    (
+        "containers/",
+        "control groups: tests/models/simulated_node and tests/suites/simulator_fidelity/node compare them",
     ),
     (
         "copies/",

@@ -20,6 +20,8 @@ const WANTS: Wants = Wants {
     anonymous: 200.0,
     shared: 100.0,
     files: 400.0,
+    read_once: 0.0,
+    reread: 0.0,
 };
 
 #[test]
@@ -41,4 +43,98 @@ fn the_soft_limit_alone_kills_nothing() {
     let (held_back, waited) = lives(100.0, 1008.0, 0.0, WANTS);
     assert_eq!(held_back.oom_kills, 0);
     assert!(waited >= 0.5);
+}
+
+/// The column `name` of a recording in `recordings/containers`.
+fn column(recording: &str, name: &str) -> Vec<f64> {
+    let mut rows = recording.lines().map(|line| line.split(','));
+    let at = rows
+        .next()
+        .unwrap()
+        .position(|title| title == name)
+        .unwrap();
+    rows.map(|mut row| row.nth(at).unwrap().parse().unwrap())
+        .collect()
+}
+
+/// The rise of the counter `name` during a recording.
+fn rise(recording: &str, name: &str) -> f64 {
+    let values = column(recording, name);
+    values[values.len() - 1] - values[0]
+}
+
+/// The recorded container: an idle system in 512 MiB.
+const IDLE: Wants = Wants {
+    anonymous: 4.0,
+    shared: 8.0,
+    files: 20.0,
+    read_once: 0.0,
+    reread: 0.0,
+};
+const LIMITS: Limits = Limits {
+    hard: Some(512.0),
+    soft: Some(508.0),
+    swap: 0.0,
+};
+/// The 1.2 GB that `tar` read in the recordings, in MiB.
+const ARCHIVE_MIB: f64 = 1144.0;
+
+#[track_caller]
+fn assert_near(ours: f64, recorded: f64, tolerance: f64) {
+    let is_near = (ours - recorded).abs() <= recorded * tolerance;
+    assert!(is_near, "{ours}, but recorded: {recorded}");
+}
+
+#[test]
+fn a_first_pass_over_many_files_fills_the_limit_without_a_refault_as_recorded() {
+    let recorded = include_str!("../../../../data/recordings/containers/tar-first-pass.csv");
+    let mut memory = Memory::default();
+    let mut stalled_s = 0.0;
+    for second in 0..10 {
+        let read_once = (f64::from(second) * 300.0).min(ARCHIVE_MIB);
+        let wants = Wants { read_once, ..IDLE };
+        stalled_s += memory.advance(LIMITS, wants, (f64::from(second), 1.0));
+    }
+    let current = column(recorded, "memory.current").pop().unwrap() / MIB as f64;
+    assert_near(memory.kept() + memory.cache, current, 0.01);
+    assert_eq!(memory.refaults, rise(recorded, "workingset_refault_file"));
+    assert_near(stalled_s * 1e6, rise(recorded, "pressure.some_us"), 0.3);
+    assert_near(memory.high as f64, rise(recorded, "local.high"), 0.1);
+}
+
+#[test]
+fn rereads_of_old_files_count_as_refaults_and_hardly_stall_as_recorded() {
+    // `dd` read 20 MiB at once, and `tar` 300 MiB at 20 MiB/s.
+    let once = include_str!("../../../../data/recordings/containers/one-reread.csv");
+    let slowly = include_str!("../../../../data/recordings/containers/tar-second-pass.csv");
+    for (recorded, total_mib) in [(once, 20.0), (slowly, 300.0)] {
+        let mut memory = Memory::default();
+        let mut wants = Wants {
+            read_once: ARCHIVE_MIB,
+            ..IDLE
+        };
+        memory.advance(LIMITS, wants, (0.0, 1.0));
+        let mut stalled_s = 0.0;
+        for second in 1..20 {
+            wants.reread = (f64::from(second) * 20.0).min(total_mib);
+            stalled_s += memory.advance(LIMITS, wants, (f64::from(second), 1.0));
+        }
+        let refaults = rise(recorded, "workingset_refault_file");
+        assert_near(memory.refaults, refaults, 0.05);
+        assert_near(stalled_s * 1e6, rise(recorded, "pressure.some_us"), 0.3);
+        assert_eq!((memory.kept() + memory.cache, memory.max), (508.0, 0));
+    }
+}
+
+#[test]
+fn old_files_make_room_for_processes_without_a_stall() {
+    let mut memory = Memory::default();
+    let mut wants = Wants {
+        read_once: ARCHIVE_MIB,
+        ..IDLE
+    };
+    memory.advance(LIMITS, wants, (0.0, 1.0));
+    wants.anonymous = 400.0;
+    let waited = memory.advance(LIMITS, wants, (1.0, 1.0));
+    assert_eq!((waited, memory.cache, memory.oom_kills), (0.0, 96.0, 0));
 }

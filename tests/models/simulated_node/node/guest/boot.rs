@@ -274,6 +274,47 @@ mod tests {
     }
 
     #[test]
+    fn statistics_are_a_second_old_on_average_and_no_fresher_than_the_recorded_ones() {
+        let recorded = include_str!(
+            "../../../../data/recordings/bad-days/reboot-inside-a-guest-with-deflate-on-oom.txt"
+        );
+        let rows = recorded.lines().filter(|line| !line.starts_with('#'));
+        let rows = rows.filter(|line| !line.ends_with("-1"));
+        let recorded: Vec<f64> = rows
+            .map(|line| line.split(' ').nth(2).unwrap().parse().unwrap())
+            .collect();
+        let mut run = Run::booting(&[("memory", "4096")], GuestSpec::default(), 0.0);
+        run.until(10.0);
+        // The need rises by 100 MiB a second, so the error of a report tells its age.
+        let mut ages = Vec::new();
+        for step in 1..=200 {
+            run.demand = demand(f64::from(step) * 100.0 * STEP_S);
+            run.until(run.now + STEP_S);
+            let reported = run.statistics().unwrap().available as f64 / MIB as f64;
+            ages.push((reported - run.guest.memory(&run.machine).available) / 100.0);
+        }
+        let mean = |ages: &[f64]| ages.iter().sum::<f64>() / ages.len() as f64;
+        let oldest = |ages: &[f64]| ages.iter().copied().fold(0.0, f64::max);
+        assert!((mean(&recorded)..1.1).contains(&mean(&ages)), "{ages:?}");
+        assert_eq!(oldest(&ages).round(), oldest(&recorded));
+    }
+
+    /// In three real VMs, the first 1,344 MiB of the balloon freed 8 to 106 MiB.
+    #[test]
+    fn a_balloon_takes_free_pages_first_which_frees_nothing_on_the_node() {
+        let mut run = Run::booting(&[("memory", "4096")], GuestSpec::emulated(), 300.0);
+        run.demand.files_mib = 2000.0;
+        run.until(30.0);
+        let before = run.resident_mib();
+        run.ask_for(4096 - 1344);
+        run.until(40.0);
+        assert_eq!((run.actual_mib(), run.resident_mib()), (2752.0, before));
+        run.ask_for(1536);
+        run.until(50.0);
+        assert!(before - run.resident_mib() > 900.0, "then the cache goes");
+    }
+
+    #[test]
     fn a_balloon_beside_offline_modules_hangs_the_guest_as_recorded() {
         let recorded =
             include_str!("../../../../data/recordings/bad-days/balloon-with-offline-modules.txt");

@@ -38,6 +38,7 @@ fn device_options(line: &str) -> Value {
 fn info(machine: &Machine, what: &str) -> String {
     match what {
         "status" if machine.running => "VM status: running\r\n".to_owned(),
+        "status" if machine.prelaunch => "VM status: paused (prelaunch)\r\n".to_owned(),
         "status" => "VM status: paused\r\n".to_owned(),
         "balloon" if machine.balloon.is_some() => {
             format!("balloon: actual={}\r\n", machine.actual() / MIB)

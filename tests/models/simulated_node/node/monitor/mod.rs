@@ -183,7 +183,7 @@ fn no_property(property: &str) -> Failure {
 
 fn set_running(vm: &mut Vm, running: bool) -> Value {
     if vm.machine.running != running && vm.machine.incoming.is_none() {
-        vm.machine.running = running;
+        vm.machine.set_running(running);
         let name = if running { "RESUME" } else { "STOP" };
         vm.events.push(json!({"event": name}));
     }

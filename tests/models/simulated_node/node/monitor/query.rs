@@ -7,12 +7,7 @@ use super::super::scenario::Statistics;
 use super::{Reply, balloon};
 
 pub(crate) fn query_status(machine: &Machine) -> Value {
-    let status = match (machine.incoming, machine.running) {
-        (Some(_), _) => "inmigrate",
-        (None, true) => "running",
-        (None, false) => "paused",
-    };
-    json!({"status": status, "running": machine.running})
+    json!({"status": machine.run_state(), "running": machine.running})
 }
 
 pub(crate) fn query_machines(machine: &Machine) -> Value {

@@ -23,6 +23,11 @@ pub struct Load {
     /// The rate at which the programs of a VM read these files, in MiB per second. The share that is not in the page cache
     /// comes from the disk.
     pub reads_mib_per_s: f64,
+    /// The total of the other files that a container has read once, in MiB, as `tar` does. Each rise of the curve is a read.
+    /// These files stay in the page cache until something else needs the memory.
+    pub read_once_mib: Curve,
+    /// The same for files that the kernel has dropped from the container's cache earlier. Each of their pages is a refault.
+    pub reread_mib: Curve,
 }
 
 impl Default for Load {
@@ -35,6 +40,8 @@ impl Default for Load {
             shmem_mib: Curve::Constant(0.0),
             files_mib: 128.0,
             reads_mib_per_s: 0.0,
+            read_once_mib: Curve::Constant(0.0),
+            reread_mib: Curve::Constant(0.0),
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The ways in which guests come to the node without an admin: after its reboot, by a failover, and by a migration.
+//! The ways in which guests come to the node without an admin: after its reboot, by a failover, by a migration, and for a
+//! backup.
 //!
 //! A hookscript can take minutes, so the work of Proxmox VE before QEMU starts runs in a thread.
 //! Source: `pve-manager: PVE/API2/Nodes.pm: startall`; `pve-ha-manager: Env/PVE2.pm: steal_service`; `qemu-server:
@@ -40,6 +41,7 @@ struct Task {
 enum Cause {
     Boot,
     Recovery,
+    Backup,
     Migration(Beginning),
 }
 
@@ -47,12 +49,16 @@ impl Node {
     /// Ends all guests and all commands at once.
     pub(crate) fn power_off(&mut self) -> Result<()> {
         ensure!(self.power.take().is_some(), "the node is off already");
+        // A VM whose QEMU only served a backup stays off.
+        for id in Vec::from_iter(self.vms.keys().copied()) {
+            self.stop_if_in_prelaunch(id);
+        }
         let running = self.vms.keys().chain(self.real.keys());
         let mut running = Vec::from_iter(running.chain(self.containers.keys()).copied());
         // The starts after an earlier boot may not be finished.
         running.extend(&self.arrivals.on_boot);
         let tasks = self.arrivals.tasks.iter();
-        let starts = tasks.filter(|task| !matches!(task.cause, Cause::Migration(_)));
+        let starts = tasks.filter(|task| matches!(task.cause, Cause::Boot | Cause::Recovery));
         running.extend(starts.map(|task| task.vm));
         running.sort_unstable();
         running.dedup();
@@ -111,6 +117,28 @@ impl Node {
         fs::rename(file, here)?;
         (vm.machine.incoming, vm.machine.running) = (None, true);
         Ok(())
+    }
+
+    /// Locks a VM for a backup. Only QEMU can read the disks, so a stopped VM gets one that does not run its guest.
+    pub(crate) fn begin_backup(&mut self, vm: u32) -> Result<()> {
+        self.change_lock(vm, &self.config_file(vm), None, Some("backup"))?;
+        if !self.vms.contains_key(&vm) && !self.real.contains_key(&vm) {
+            let root = self.layout.root().to_owned();
+            self.spawn(vm, Cause::Backup, move || services::prelaunch(root, vm));
+        }
+        Ok(())
+    }
+
+    /// Ends a backup. A guest that has been resumed meanwhile keeps running, as after a backup in stop mode.
+    pub(crate) fn end_backup(&mut self, vm: u32) -> Result<()> {
+        self.stop_if_in_prelaunch(vm);
+        self.change_lock(vm, &self.config_file(vm), Some("backup"), None)
+    }
+
+    fn stop_if_in_prelaunch(&mut self, id: u32) {
+        if self.vms.get(&id).is_some_and(|vm| vm.machine.prelaunch) {
+            self.stop(id);
+        }
     }
 
     /// Sets the HA state of a guest on the node that has its configuration.
@@ -179,7 +207,7 @@ impl Node {
             Cause::Recovery if result.is_ok() && self.ha.confirm(&format!("vm:{vm}")) => {
                 self.write_ha()
             }
-            Cause::Recovery => result,
+            Cause::Recovery | Cause::Backup => result,
             Cause::Migration(beginning) => {
                 let (_, file) = self.elsewhere(vm)?;
                 let started = result.and_then(|()| self.start_from(vm, &file, beginning));

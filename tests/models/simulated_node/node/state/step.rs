@@ -78,8 +78,11 @@ impl Node {
             self.host.oom_kills += 1;
             self.place_memory(0.0);
         }
+        // The node counts every stalled task, also one that waits at the limit of its container beside free memory.
+        let of_containers = self.containers.values().map(|ct| ct.stalled);
+        let of_any_task = of_containers.fold(stalled, f64::max);
         let pressure = &mut self.host.memory_pressure;
-        pressure.advance(stalled, stalled / 2.0, dt);
+        pressure.advance(of_any_task, of_any_task / 2.0, dt);
         for vm in self.vms.values_mut() {
             vm.swapped_share = self.host.memory.swapped_share();
             vm.memory_pressure.advance(stalled, stalled / 2.0, dt);
