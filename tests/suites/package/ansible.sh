@@ -9,7 +9,7 @@ dpkg-deb -x "$DEB" "$work/unpacked"
 play() {
   [ -x "$ansible/bin/ansible-playbook" ] || skip "ansible-core is not installed under $ansible"
   printf -- '- hosts: localhost\n  connection: local\n  roles: [vm_autoscale]\n' >"$work/play.yml"
-  ANSIBLE_ROLES_PATH=$here/../../contrib/ansible/roles ANSIBLE_LOCALHOST_WARNING=false HOME=$work LC_ALL=C.UTF-8 \
+  ANSIBLE_ROLES_PATH=$here/../../../contrib/ansible/roles ANSIBLE_LOCALHOST_WARNING=false HOME=$work LC_ALL=C.UTF-8 \
     ANSIBLE_INVENTORY_UNPARSED_WARNING=false "$ansible/bin/ansible-playbook" "$work/play.yml" \
     -e "{vm_autoscale_root: $root, vm_autoscale_program: '$work/unpacked/usr/bin/vm-autoscale --root $root'}" \
     -e '{vm_autoscale_manage_package: false, vm_autoscale_manage_service: false}' "$@"

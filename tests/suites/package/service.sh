@@ -400,7 +400,7 @@ test -r /usr/bin/vm-autoscale && echo "all done"
 SH
   chmod 755 "$root/usr/local/bin/page-probe"
   sed -e 's/^Type=.*/Type=oneshot/' -e 's|^ExecStart=.*|ExecStart=/usr/local/bin/page-probe|' -e '/^Restart/d; /^ExecReload=/d; /^PrivateUsers=/d' \
-    "$here/../../debian/$web_unit" >"$root/etc/systemd/system/page-probe.service"
+    "$here/../../../debian/$web_unit" >"$root/etc/systemd/system/page-probe.service"
   inside systemctl daemon-reload
   inside systemctl start page-probe || true
   journal_of page-probe >"$work/probe"
