@@ -1,5 +1,8 @@
 //! The machine-readable output of the reading commands matches `docs/output.schema.json`: every key, in every form.
 
+use std::sync::LazyLock;
+
+use jsonschema::Validator;
 use serde_json::{Value, json};
 
 use crate::support::{Node, Run, Vm};
@@ -15,18 +18,22 @@ notify:
     log: {type: command, program: /bin/true}
 ";
 
-/// The differences between the output of a command and its definition.
-fn faults(command: &str, printed: &Value) -> Vec<String> {
+/// Checks each key of an object against the definition of that name. To compile the schema takes seconds, so that is done once.
+static VALIDATOR: LazyLock<Validator> = LazyLock::new(|| {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/output.schema.json");
     let mut schema: Value = serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap();
-    assert!(
-        schema["$defs"][command].is_object(),
-        "no definition {command}"
-    );
-    schema["$ref"] = json!(format!("#/$defs/{command}"));
+    let names = schema["$defs"].as_object().unwrap().keys();
+    let references = names.map(|name| (name, json!({"$ref": format!("#/$defs/{name}")})));
+    schema["properties"] = references.collect();
+    schema["additionalProperties"] = json!(false);
     let options = jsonschema::options().should_validate_formats(true);
-    let validator = options.build(&schema).unwrap();
-    let faults = validator.iter_errors(printed);
+    options.build(&schema).unwrap()
+});
+
+/// The differences between the output of a command and its definition. A command without a definition is one.
+fn faults(command: &str, printed: &Value) -> Vec<String> {
+    let output = json!({command: printed});
+    let faults = VALIDATOR.iter_errors(&output);
     faults
         .map(|fault| format!("{}: {fault}", fault.instance_path()))
         .collect()
@@ -69,6 +76,7 @@ fn every_reading_command_prints_what_its_schema_describes() {
         grown && state["vms"][2]["cpu"]["recommended"].is_number()
     });
     let status = complies("status", &["status"]).json();
+    assert!(!faults("ledger", &status).is_empty() && !faults("no-command", &status).is_empty());
     let next = &status["vms"][2]["memory"]["acts_when"];
     assert!(next.is_string(), "{status:#}");
     complies("agent", &["status", "--agent"]);

@@ -1,10 +1,17 @@
 //! The configuration's JSON schema, for editors that complete and check YAML (`yaml-language-server`).
 
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
 use serde_json::{Map, Value, json};
 use vm_autoscale_config::{Form, KeySpec, ValueForm};
 
 use super::config_page::built_in;
 use super::{annotations, keys};
+
+static ANNOTATIONS: LazyLock<BTreeMap<String, Vec<String>>> =
+    LazyLock::new(annotations::of_the_examples);
+static BUILT_IN: LazyLock<BTreeMap<String, String>> = LazyLock::new(built_in);
 
 /// The schema as the package ships it.
 pub(crate) fn text() -> String {
@@ -101,12 +108,11 @@ fn described(key: &str, known: &KeySpec) -> Value {
         Form::Value(form) => value(form),
     };
     let in_profile = key.replacen("vms.VMID.", "profiles.NAME.", 1);
-    let all = annotations::of_the_examples();
-    let explained = all.get(key).or(all.get(&in_profile));
+    let explained = ANNOTATIONS.get(key).or(ANNOTATIONS.get(&in_profile));
     let mut text: Vec<String> = explained.cloned().unwrap_or_default();
     if known.form != Form::Section {
         text.push(format!("Expects {}.", known.expects));
-        if let Some(value) = built_in().get(&in_profile).or(built_in().get(key)) {
+        if let Some(value) = BUILT_IN.get(&in_profile).or(BUILT_IN.get(key)) {
             text.push(format!("Default: {value}"));
         }
     }
