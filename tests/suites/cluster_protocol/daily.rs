@@ -79,6 +79,7 @@ impl Days {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn one_agent_sends_the_daily_report_and_none_does_during_the_first_day() {
     let mut days = Days::new();
     days.until(23 * HOUR);

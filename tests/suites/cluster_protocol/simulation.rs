@@ -219,6 +219,7 @@ fn run(steps: &[Step], seed: u64) -> Result<Figures, String> {
 const FAULTS_A_RUN: usize = 50;
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn no_two_agents_change_a_vm_within_its_cool_down_whatever_happens() {
     let faults: u32 = std::env::var("PVE_FAULTS")
         .ok()
@@ -267,6 +268,7 @@ fn no_two_agents_change_a_vm_within_its_cool_down_whatever_happens() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn the_rules_hold_if_a_node_is_cut_off_before_the_others_receive_an_admins_write() {
     let (vm, node, abruptly) = (0, 0, true);
     let writes = [

@@ -83,6 +83,7 @@ fn files_on_zfs_need_no_memory_of_the_container() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn each_lever_moves_each_kind_of_container_in_both_directions() {
     // Of each kind one container with a quota, and one whose CPUs the agent changes.
     let by_quota = || (200u32..).zip(&KINDS);

@@ -16,6 +16,7 @@ fn pve_sim(subcommand: &str) -> Command {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn the_demo_shows_a_failover_a_rise_and_a_bill_that_beats_fixed_sizes() {
     let output = tempfile::NamedTempFile::new().unwrap();
     let mut demo = pve_sim("demo");

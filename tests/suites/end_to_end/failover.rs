@@ -131,6 +131,7 @@ fn an_online_node_that_reports_nothing_is_no_room() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_node_that_cannot_be_lost_shows_in_the_report_and_the_metrics_and_is_one_warning() {
     let three_nodes = |scenario: &mut Scenario| {
         beside_a_smaller_one(15 * 1024)(scenario);

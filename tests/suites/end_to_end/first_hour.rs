@@ -160,6 +160,7 @@ fn the_table_of_the_first_hour_is_up_to_date() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn in_the_first_hour_each_kind_of_vm_is_only_given_more_and_release_restores_it() {
     let vm = |(id, kind): (u32, &Kind)| {
         let vm = Vm::new(id).vcpus(2).memory(8192).balloon(2048);

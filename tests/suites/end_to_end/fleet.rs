@@ -42,6 +42,7 @@ fn next_steps(status: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn only_the_starved_vm_of_an_ordinary_node_needs_attention() {
     let node = Node::fleet();
     node.write_config("");

@@ -296,6 +296,7 @@ fn a_release_names_the_line_that_qm_would_delete_and_ends_when_it_is_corrected()
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn unusual_notes_neither_block_a_release_nor_get_lost() {
     let too_long = format!("#{} Lager\n", "x".repeat(9000));
     let notes: [&[u8]; 4] = [

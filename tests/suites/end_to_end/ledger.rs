@@ -86,6 +86,7 @@ fn a_long_dry_run_follows_the_ledger() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_used_up_budget_stops_growth_until_the_next_day() {
     let node = with_used_up_budget();
     let daemon = node.daemon_in(&zone_whose_day_ends_in(60));

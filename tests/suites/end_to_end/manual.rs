@@ -62,11 +62,13 @@ fn follow(page: &str) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn the_commands_of_the_readme_work() {
     follow("README.md");
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn the_commands_of_the_first_week_work() {
     follow("docs/first-week.md");
 }

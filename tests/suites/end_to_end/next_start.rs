@@ -63,6 +63,7 @@ fn a_release_warns_of_auto_ballooning_only_if_it_restores_the_balloon() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn an_unplug_does_not_lower_the_minimum_of_auto_ballooning() {
     let vm = |id, balloon| Vm::new(id).memory(4096).balloon(balloon).uses_memory(300.0);
     let node = Node::with([vm(101, 4096), vm(102, 3584)]);

@@ -86,6 +86,7 @@ fn strike_every(step: usize) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn if_a_call_fails_or_is_the_last_before_a_kill_a_release_restores_the_owners_settings() {
     strike_every(40);
 }

@@ -60,6 +60,7 @@ fn fill_caches(node: &Node, vms: &Range<u32>) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_node_with_twice_its_memory_survives_its_bad_days() {
     let vms = 101..113;
     let all = vms.clone().map(|id| guest(id, 8, 2304.0));
@@ -146,6 +147,7 @@ fn the_hookscript_makes_room_before_a_start_and_never_prevents_it() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn make_room_says_what_is_lacking_and_refuses_the_impossible() {
     let (node, _daemon) = node(16, [guest(101, 8, 9000.0)]);
     let refused = |word: &str| {

@@ -32,6 +32,15 @@ fn play(options: &[&str], script: &str) -> (String, String) {
 }
 
 #[test]
+fn the_shell_has_the_commands_of_the_node_and_the_agent() {
+    let script = "qm config 101 | grep ^name\nvm-autoscale trends 118\n";
+    let (text, complained) = play(&[], script);
+    assert!(text.starts_with("name: shop-web\n"), "{text}{complained}");
+    assert!(text.contains("over 14 days"), "{text}{complained}");
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
 fn the_node_has_a_past_its_commands_and_loads_to_turn_up() {
     // Ends by itself when the container has grown, or when the test times out.
     let script = "
@@ -85,6 +94,7 @@ fn the_node_has_a_past_its_commands_and_loads_to_turn_up() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn two_commands_give_every_guest_its_size_and_the_undo_restores_every_file() {
     let script = r#"
         await() { for _ in $(seq 200); do eval "$1" >/dev/null 2>&1 && return; sleep 0.3; done; echo "never: $1"; vm-autoscale report; }
@@ -115,6 +125,7 @@ fn two_commands_give_every_guest_its_size_and_the_undo_restores_every_file() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn in_a_cluster_a_node_fails_and_its_vms_start_on_the_others() {
     let script = r#"
         await() { for _ in $(seq 400); do eval "$1" >/dev/null 2>&1 && return; sleep 0.3; done; echo "never: $1"; power; exit; }

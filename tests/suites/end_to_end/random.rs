@@ -259,6 +259,7 @@ fn after(root: &Path, vm: u32, done: &ChangeResult) -> (u64, VmTruth) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn not_one_of_500_random_changes_is_called_applied_that_qemu_or_the_guest_contradicts() {
     let seed = crate::support::seed();
     eprintln!("seed {seed}");

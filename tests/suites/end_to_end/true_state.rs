@@ -72,6 +72,7 @@ fn a_daemon_that_is_dead_or_hangs_is_reported_first_and_exits_with_3() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_vm_that_is_starved_at_its_maximum_is_reported_under_both_policies() {
     let node = Node::with([
         Vm::new(101).cores(2).vcpus(2).cpu(2.0),
@@ -196,6 +197,7 @@ fn memory_that_is_available_and_promised_is_reported_with_both_numbers() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_change_that_cannot_be_made_for_long_is_a_problem() {
     let node = Node::with([Vm::new(101).cores(4).vcpus(1).cpu(3.0)]);
     node.write_config(&format!("{QUICK}{MORE_MEMORY}"));
@@ -234,6 +236,7 @@ fn node_with_unmeasurable_vm() -> Node {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn pvesh_is_asked_again_as_long_as_a_vm_cannot_be_measured() {
     let node = node_with_unmeasurable_vm();
     let daemon = node.daemon();

@@ -157,6 +157,7 @@ fn walk(name: &str, story: &Story) -> bool {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_migration_at_any_instant_breaks_no_rule() {
     assert!(
         walk("migration", &MIGRATION),
@@ -165,11 +166,13 @@ fn a_migration_at_any_instant_breaks_no_rule() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_partition_and_a_crash_at_any_instant_break_no_rule() {
     walk("partition and crash", &PARTITION);
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_failover_at_any_instant_breaks_no_rule() {
     assert!(
         walk("failover", &FAILOVER),
@@ -188,6 +191,7 @@ fn a_write_that_hangs_and_lands_after_the_vm_has_moved_breaks_no_rule() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn every_fault_of_the_protocol_has_a_counter_example() {
     let short = Story {
         budget: Budget {

@@ -121,6 +121,7 @@ fn four_hanging_commands_keep_no_vm_waiting_and_nothing_old_is_carried_out() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn while_etc_pve_hangs_the_agent_goes_on_and_every_command_ends() {
     let node = Node::with([busy(101)]);
     node.write_config("check_interval: 1s\nprofiles:\n  default: {mode: observe}\n");

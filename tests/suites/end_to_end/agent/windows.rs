@@ -59,6 +59,7 @@ fn a_release_without_the_daemon_restores_the_balloon_of_windows() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn windows_that_reads_files_is_not_short_but_gets_its_cache_back() {
     let reader = |id, mib| {
         let vm = windows(id, mib).uses_memory(2600.0);

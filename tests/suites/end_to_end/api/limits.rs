@@ -151,6 +151,7 @@ fn limits_that_are_not_allowed_are_refused_with_the_reason() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn no_sequence_of_commands_of_a_user_removes_what_root_has_set() {
     let (node, daemon) = calm();
     for line in [

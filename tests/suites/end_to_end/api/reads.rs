@@ -43,6 +43,7 @@ fn every_route_is_described_and_every_description_is_a_route() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn each_reading_command_prints_what_the_api_answers() {
     let (node, _daemon) = with_samples();
     let pairs = [

@@ -4,6 +4,7 @@ use super::*;
 use crate::support::scenario::Curve;
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn memory_grows_before_the_container_is_out_of_it_and_only_beyond_its_size_on_request() {
     let node = Node::with_containers([Ct::new(200).uses(0.2, 1000.0)]);
     node.write_config(&memory("{max: 8GiB}"));

@@ -137,6 +137,7 @@ vms: {101: {cpu: {min: 6, max: 6}, memory: {min: 5GiB, max: 5GiB}}}
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_vm_that_is_restored_over_itself_has_its_owners_settings_after_a_release() {
     for backup in [recorded!("restored"), recorded!("restored-unique")] {
         let vm = marked(101).cores(8).vcpus(2).memory(8192).balloon(1024);
