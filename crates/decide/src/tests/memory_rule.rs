@@ -366,6 +366,7 @@ fn shrinks_without_regrowth(mut node: Node, room: u64, arc: u64) -> usize {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn under_a_constant_load_no_guest_shrinks_and_grows_again() {
     let role = prop_oneof![6 => Just(Role::Plain), 1 => Just(Role::HighPriority), 1 => Just(Role::MissesCache)];
     let vm =
