@@ -220,6 +220,7 @@ fn configurations(node: &Node) -> BTreeMap<u32, BTreeSet<String>> {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn killed_at_any_instant_the_agent_loses_no_baseline() {
     killed_at_any_instant(1, 10);
 }
@@ -247,6 +248,7 @@ const STEPS: [(&str, &str); 6] = [
 ];
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn killed_at_each_step_of_a_change_the_agent_loses_no_baseline() {
     for both_die in [false, true] {
         let vms = (101..).zip(STEPS);

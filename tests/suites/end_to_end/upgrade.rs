@@ -190,6 +190,7 @@ fn untagged(config: &str) -> BTreeSet<&str> {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn all_that_a_release_stored_opens() {
     for release in releases() {
         println!("{}", release.display());
@@ -356,6 +357,7 @@ fn offers(help: &str) -> BTreeSet<String> {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn the_commands_options_json_keys_and_configuration_keys_of_each_release_exist() {
     let node = Node::with([Vm::new(101).without_hotplug()]);
     let mut schema = parse(include_str!("../../../docs/output.schema.json"));

@@ -107,6 +107,7 @@ fn a_release_that_is_taken_back_leaves_the_vm_to_the_agent_with_its_first_baseli
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_release_whose_command_has_no_effect_keeps_the_baseline() {
     let refuses =
         "set --delete tags, do: fail, code: 255, text: 400 Parameter verification failed.";

@@ -73,6 +73,7 @@ fn the_agent_repairs_its_values_after_a_playbook_and_after_terraform() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn an_edit_that_the_agent_cannot_repair_is_one_problem_with_its_remedy() {
     let node = prepared([101, 102, 103].map(plain));
     let daemon = started(&node);
@@ -161,6 +162,7 @@ fn an_undo_and_a_release_give_the_same_vm_in_either_order() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn an_undo_is_no_edit_by_hand_and_warns_of_a_guest_that_needs_more() {
     let node = prepared([plain(101).uses_memory(200.0)]);
     node.write(

@@ -77,6 +77,7 @@ fn load(node: &Node, id: u32, cpu: f64, mib: f64) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn two_limits_and_a_power_cycle_let_the_fleet_grow_and_all_of_it_is_undone() {
     let node = Node::fleet();
     node.write_config(LIMITS);
