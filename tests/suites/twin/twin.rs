@@ -215,7 +215,7 @@ fn a_failover_after_a_yes_fails_in_no_other_way_than_the_listed_ones() {
         if failover.answer == FailoverAnswer::WithAgent {
             ballooning += 1;
             killed_without += usize::from(without.has_loss());
-        } else if !failover.has_reduced_guests() {
+        } else {
             let (day, failures) = (&failover.day, &without.failures);
             assert!(
                 failures.is_empty(),

@@ -9,8 +9,10 @@ use vm_autoscale_support::scenario::{
     Curve, GuestSpec, Load, OtherSpec, Ramp, Scenario, Statistics, VmSpec,
 };
 use vm_autoscale_support::{Daemon, Node, SLOW_QM, pause};
-use vm_autoscale_twin::day::{Begins, Command, Day, END, Event, Guest, OWN_USE, Trouble, What};
-use vm_autoscale_twin::generate::{RESERVE, STATED_SPEED};
+use vm_autoscale_twin::day::{
+    Begins, CACHES_FILL, Command, Day, END, Event, Guest, OWN_USE, Trouble, What,
+};
+use vm_autoscale_twin::generate::{RESERVE, SLOW_RISE};
 use vm_autoscale_twin::judge::differences;
 
 /// The built-in settings, apart from the waiting times that the compressed day leaves out.
@@ -30,8 +32,8 @@ pub(crate) struct Harm {
     pub(crate) at: u32,
     pub(crate) vm: u32,
     pub(crate) what: String,
-    /// Whether the harm is outside the bounds of the property for packed nodes.
-    pub(crate) is_beyond_help: bool,
+    /// Whether the harm has a cause for which the agent is known to fail on an overcommitted node.
+    pub(crate) has_known_cause: bool,
 }
 
 #[derive(Debug)]
@@ -43,8 +45,8 @@ pub(crate) struct Outcome {
 
 /// The state of a guest beside that in the simulator.
 struct State {
-    /// The file as it would be without the agent.
-    owners: ConfigLines,
+    /// The file as the admin configured it.
+    configured: ConfigLines,
     rise: Option<(Event, Instant)>,
     is_busy: bool,
     files: f64,
@@ -61,12 +63,51 @@ pub(crate) struct Stage<'a> {
     node: Node,
     guests: BTreeMap<u32, State>,
     troubles: Vec<Trouble>,
-    /// The last times at which the agent was absent, and at which it could not make guests give way.
+    /// The last times at which the agent was absent, and at which it could not reclaim memory.
     absent: Option<Instant>,
     hindered: Option<Instant>,
     filled: Instant,
+    /// The number of [`What::CachesFill`] that last.
+    jobs: u32,
     harms: Vec<Harm>,
     log: String,
+}
+
+/// The part of `day` that a stage can play, and the names of what it leaves out.
+pub(crate) fn playable(mut day: Day) -> (Day, BTreeSet<&'static str>) {
+    let mut left_out = BTreeSet::new();
+    let guests = day.guests.clone();
+    let guest = |vm| guests.iter().find(|guest| guest.id == vm).unwrap();
+    day.events.retain(|event| {
+        let name = match event.what {
+            what if what.guest().is_some_and(|vm| guest(vm).is_container()) => "containers",
+            What::NodeShutdown { .. } => "the shutdown of the node",
+            What::Trouble {
+                trouble: Trouble::Overload,
+                ..
+            } => "overloaded CPUs",
+            What::Trouble {
+                trouble: Trouble::Backup { vm },
+                ..
+            } if guest(vm).begins == Begins::Stopped => "the backup of a stopped VM",
+            // The real command takes its size from days of data.
+            What::Command {
+                command: Command::Rightsize(_) | Command::UndoRightsize,
+                ..
+            } => "rightsize",
+            _ => return true,
+        };
+        left_out.insert(name);
+        false
+    });
+    left_out.extend(
+        guests
+            .iter()
+            .any(Guest::is_container)
+            .then_some("containers"),
+    );
+    day.guests.retain(|guest| !guest.is_container());
+    (day, left_out)
 }
 
 fn behaviour(guest: &Guest) -> GuestSpec {
@@ -107,7 +148,7 @@ impl<'a> Stage<'a> {
             }
         };
         let state = |guest: &Guest| State {
-            owners: ConfigLines::new(&guest.config()),
+            configured: ConfigLines::new(&guest.config()),
             rise: None,
             is_busy: false,
             files: 0.0,
@@ -125,6 +166,7 @@ impl<'a> Stage<'a> {
             absent: None,
             hindered: None,
             filled: Instant::now(),
+            jobs: 0,
             harms: Vec::new(),
             log: String::new(),
         };
@@ -149,7 +191,7 @@ impl<'a> Stage<'a> {
                     self.begin(*event);
                     let starts = matches!(
                         event.what,
-                        What::NodeReboot
+                        What::NodeReset
                             | What::Failover { .. }
                             | What::Start { .. }
                             | What::Command {
@@ -167,7 +209,7 @@ impl<'a> Stage<'a> {
             if now == day.caches_fill_at {
                 plays_until = plays_until.max(now + 2 * AFTER_START);
             }
-            if now < plays_until || self.is_rising() {
+            if now < plays_until || self.jobs > 0 || self.is_rising() {
                 self.play_second();
             }
         }
@@ -215,7 +257,7 @@ impl<'a> Stage<'a> {
         self.node.truth().vms.get(&vm).is_some_and(|it| !it.booting)
     }
 
-    /// The memory that the rise of a guest has reached, its end, and its speed: at least the stated one.
+    /// The memory that the rise of a guest has reached, its end, and its speed: at least that of the fastest slow rise.
     fn risen(state: &State) -> (f64, f64, f64) {
         let Some((
             Event {
@@ -227,7 +269,7 @@ impl<'a> Stage<'a> {
         else {
             return (0.0, 0.0, 1.0);
         };
-        let (mib, speed) = (mib as f64, speed.max(STATED_SPEED) as f64);
+        let (mib, speed) = (mib as f64, speed.max(SLOW_RISE) as f64);
         (mib.min(speed * since.elapsed().as_secs_f64()), mib, speed)
     }
 
@@ -276,19 +318,30 @@ impl<'a> Stage<'a> {
             let seconds = std::mem::replace(&mut self.filled, began)
                 .elapsed()
                 .as_secs_f64();
-            let more = seconds.min(6.0) * self.day.cache_speed as f64;
+            let has_jobs = self.jobs > 0;
+            let speed = if has_jobs {
+                CACHES_FILL
+            } else {
+                self.day.cache_speed
+            };
+            let more = seconds.min(6.0) * speed as f64;
             let truth = self.node.truth().vms;
             for guest in self
                 .day
                 .guests
                 .iter()
-                .filter(|_| self.day.caches_fill_at <= self.now)
+                .filter(|_| has_jobs || self.day.caches_fill_at <= self.now)
                 .collect::<Vec<_>>()
             {
                 let Some(cache) = truth.get(&guest.id).map(|it| it.cache_mib) else {
                     continue;
                 };
-                let files = (cache + more).min(guest.files as f64);
+                let most = if has_jobs {
+                    f64::MAX
+                } else {
+                    cache.max(guest.files as f64)
+                };
+                let files = (cache + more).min(most);
                 if (files - self.guests[&guest.id].files).abs() > more / 2.0 {
                     self.state(guest.id).files = files;
                     self.set_load(guest.id);
@@ -321,7 +374,7 @@ impl<'a> Stage<'a> {
             let state = self.state(*vm);
             if is.oom_kills > std::mem::replace(&mut state.kills, is.oom_kills) {
                 let size: f64 = state
-                    .owners
+                    .configured
                     .at_next_start("memory")
                     .unwrap()
                     .parse()
@@ -334,7 +387,7 @@ impl<'a> Stage<'a> {
                 };
                 let is_full =
                     was_hindered && (truth.node.memory_available_mib as i64) < RESERVE + 256;
-                // On a packed node, the twin has no guest to compare with one that has not opted in.
+                // On an overcommitted node, the twin has no guest to compare with one that has not opted in.
                 self.harm(
                     *vm,
                     what,
@@ -351,13 +404,13 @@ impl<'a> Stage<'a> {
         }
     }
 
-    fn harm(&mut self, vm: u32, what: String, is_beyond_help: bool) {
+    fn harm(&mut self, vm: u32, what: String, has_known_cause: bool) {
         if !self.harms.iter().any(|it| (it.vm, &it.what) == (vm, &what)) {
             self.harms.push(Harm {
                 at: self.now,
                 vm,
                 what,
-                is_beyond_help,
+                has_known_cause,
             });
         }
     }
@@ -385,6 +438,7 @@ impl<'a> Stage<'a> {
                 self.state(vm).is_busy = true;
                 self.set_load(vm);
             }
+            What::CachesFill { .. } => self.jobs += 1,
             What::Start { vm } if self.is_free(vm) && !truth.contains_key(&vm) => self.start(vm),
             What::PowerCycle { vm } if self.is_free(vm) && truth.contains_key(&vm) => {
                 self.forget_programs(vm);
@@ -395,7 +449,7 @@ impl<'a> Stage<'a> {
                 self.forget_programs(vm);
                 self.node.reboot_inside(vm);
             }
-            What::NodeReboot => {
+            What::NodeReset => {
                 self.troubles.push(Trouble::AgentDown);
                 self.follow_agent();
                 truth.keys().for_each(|vm| self.forget_programs(*vm));
@@ -434,7 +488,7 @@ impl<'a> Stage<'a> {
                     .code
                     == Some(0)
                 {
-                    self.state(vm).owners.set_now(option, value.as_deref());
+                    self.state(vm).configured.set_now(option, value.as_deref());
                 }
             }
             What::Command { vm, command } if self.daemon.is_some() => {
@@ -457,6 +511,7 @@ impl<'a> Stage<'a> {
                 self.state(vm).is_busy = false;
                 self.set_load(vm);
             }
+            What::CachesFill { .. } => self.jobs -= 1,
             What::Trouble { trouble, .. } => {
                 self.watch();
                 let index = self.troubles.iter().position(|it| *it == trouble);
@@ -481,6 +536,7 @@ impl<'a> Stage<'a> {
             Command::Prepare { .. } => format!("prepare {vm} --yes"),
             Command::Undo => format!("prepare {vm} --undo"),
             Command::MakeRoom => format!("make-room {vm}"),
+            Command::Rightsize(_) | Command::UndoRightsize => unreachable!("see `playable`"),
         })
     }
 
@@ -515,6 +571,7 @@ impl<'a> Stage<'a> {
                 );
             }
             Trouble::Backup { .. } | Trouble::Pause => {}
+            Trouble::Overload => unreachable!("see `playable`"),
         }
     }
 
@@ -542,7 +599,7 @@ impl<'a> Stage<'a> {
         }
     }
 
-    /// Runs the last commands. Returns the guests that are not as their owners left them.
+    /// Runs the last commands. Returns the guests that are not as the admin configured them.
     fn restore(&mut self) -> Vec<String> {
         let here = Vec::from_iter(self.guests.keys().copied().filter(|vm| self.is_here(*vm)));
         let mut waiting = BTreeSet::new();
@@ -551,17 +608,18 @@ impl<'a> Stage<'a> {
                 let run = self
                     .node
                     .agent(self.words(*vm, command).unwrap().split(' '));
-                // On a packed node, a release may wait for room.
-                waiting.extend((self.day.is_packed && run.code == Some(3)).then_some(*vm));
+                // On an overcommitted node, a release may wait for memory.
+                waiting.extend((!self.day.sizes_fit && run.code == Some(3)).then_some(*vm));
             }
         }
+        self.jobs += 1;
         (0..AFTER_START).for_each(|_| self.play_second());
         let mut unrestored = Vec::new();
         for vm in here.into_iter().filter(|vm| !waiting.contains(vm)) {
-            let (guest, owners) = (self.guest(vm), &self.guests[&vm].owners);
-            let differences = differences(&owners.text(), &self.node.conf(vm));
+            let (guest, configured) = (self.guest(vm), &self.guests[&vm].configured);
+            let differences = differences(&configured.text(), &self.node.conf(vm));
             unrestored.extend((!differences.is_empty()).then(|| format!("VM {vm}: {differences}")));
-            let size: u64 = owners.at_next_start("memory").unwrap().parse().unwrap();
+            let size: u64 = configured.at_next_start("memory").unwrap().parse().unwrap();
             if let Some(is) = self.node.running_vm(vm)
                 && ((guest.balloon.is_none() && is.balloon_mib + 1 < size.min(is.memory_mib))
                     || is.vcpus < guest.cores)

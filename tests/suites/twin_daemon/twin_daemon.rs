@@ -7,8 +7,9 @@ mod stage;
 
 use std::thread;
 
-use stage::{Outcome, Stage};
+use stage::{Outcome, Stage, playable};
 use vm_autoscale_twin::day::{Day, time};
+use vm_autoscale_twin::judge::{GuestCause, Kind};
 use vm_autoscale_twin::{generate, run, shortest};
 
 /// The failures of `day` on the simulated nodes, with the end of the daemon's log.
@@ -25,19 +26,20 @@ fn failures(day: &Day) -> Vec<String> {
         let with_agent = Stage::new(day, true).play();
         (twin.join().unwrap(), with_agent)
     });
-    let new = harms.into_iter().filter(|harm| {
-        let is_in_twin = twin
-            .harms
-            .iter()
-            .any(|it| (it.vm, &it.what) == (harm.vm, &harm.what));
-        !if day.is_packed {
-            harm.is_beyond_help
-        } else {
-            is_in_twin
+    let mut new = Vec::new();
+    for harm in harms {
+        let is_same = |other: &stage::Harm| (other.vm, &other.what) == (harm.vm, &harm.what);
+        let is_known = match day.sizes_fit {
+            true => twin.harms.iter().any(is_same),
+            false => harm.has_known_cause,
+        };
+        let line = format!("{} VM {}: {}", time(harm.at), harm.vm, harm.what);
+        match is_known {
+            true => println!("seed {}, a known loss: {line}", day.seed),
+            false => new.push(line),
         }
-    });
-    let new = new.map(|harm| format!("{} VM {}: {}", time(harm.at), harm.vm, harm.what));
-    let mut failures = Vec::from_iter(new.chain(unrestored));
+    }
+    let mut failures = [new, unrestored].concat();
     let changes = log.lines().filter(|line| line.contains('→')).count();
     println!(
         "seed {}: {} events, {changes} changes",
@@ -54,8 +56,17 @@ fn failures(day: &Day) -> Vec<String> {
 #[ignore = "takes over half an hour; tests/suites/campaign runs it"]
 fn the_daemon_passes_the_days_that_pass_in_virtual_time() {
     let count = std::env::var("TWIN_DAYS").map_or(4, |days| days.parse().unwrap());
-    let days = (vm_autoscale_support::seed()..).map(generate::day);
-    let days = Vec::from_iter(days.filter(|day| run(day).failures.is_empty()).take(count));
+    let days = (vm_autoscale_support::seed()..).map(|seed| playable(generate::day(seed)));
+    // Nearly every day has a rise that no size of its guest can hold.
+    let passes = |day: &Day| {
+        let is_other = |kind| kind != Kind::GuestKill(GuestCause::AboveConfiguredSize);
+        run(day).with_agent.count(is_other) == 0
+    };
+    let days = days.filter(|(day, _)| passes(day)).take(count);
+    let days = Vec::from_iter(days.map(|(day, left_out)| {
+        println!("seed {} is played without {left_out:?}", day.seed);
+        day
+    }));
     let report = |day: &Day| {
         let found = failures(day);
         if found.is_empty() {

@@ -274,6 +274,32 @@ impl Edit {
     }
 }
 
+impl What {
+    /// The guest that the event is about.
+    pub fn guest(self) -> Option<u32> {
+        match self {
+            Self::Rise { vm, .. }
+            | Self::Busy { vm, .. }
+            | Self::Start { vm }
+            | Self::PowerCycle { vm }
+            | Self::RebootInside { vm }
+            | Self::Failover { vm }
+            | Self::MigrateIn { vm, .. }
+            | Self::MigrateOut { vm }
+            | Self::Edit { vm, .. }
+            | Self::Command { vm, .. }
+            | Self::Trouble {
+                trouble: Trouble::Backup { vm },
+                ..
+            } => Some(vm),
+            Self::CachesFill { .. }
+            | Self::NodeReset
+            | Self::NodeShutdown { .. }
+            | Self::Trouble { .. } => None,
+        }
+    }
+}
+
 impl Event {
     /// The second at which an event that lasts has ended.
     pub fn end(&self) -> u32 {

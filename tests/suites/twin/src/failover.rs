@@ -65,21 +65,13 @@ impl Failover {
         } else {
             FailoverAnswer::WithAgent
         };
-        let at_midnight: i64 = World::new(&day).vms.iter().map(Vm::resident).sum();
-        let mut sizes = (OWN_USE + RESERVE + at_midnight..).step_by(256);
-        day.memory = sizes
-            .find(|memory| answer(&day, *memory) <= wanted)
-            .unwrap();
-        Self {
-            answer: answer(&day, day.memory),
-            day,
-            at,
-        }
-    }
-
-    /// Whether a guest of the failed node is reduced. Only an agent returns its memory.
-    pub fn has_reduced_guests(&self) -> bool {
-        self.day.guests.iter().any(is_reduced)
+        let at_midnight: i64 = World::new(&day, true).vms.iter().map(Vm::resident).sum();
+        let mut facts = facts(&day);
+        let sizes = (OWN_USE + RESERVE + at_midnight..).step_by(256);
+        let mut answers = sizes.map(|memory| (memory, answer(&mut facts, memory)));
+        let (memory, answer) = answers.find(|(_, answer)| *answer <= wanted).unwrap();
+        day.memory = memory;
+        Self { day, answer, at }
     }
 
     /// Runs the day with the agent or without it.
@@ -147,20 +139,31 @@ fn guest(rng: &mut Rng, id: u32, is_elsewhere: bool, at: u32) -> (Guest, Option<
     (guest, rise)
 }
 
-/// The answer for the loss of the other node, if this one has `memory`. The peaks are those of the day.
-fn answer(day: &Day, memory: i64) -> FailoverAnswer {
-    let mib = |size: i64| Mib(size as u64);
+fn mib(size: i64) -> Mib {
+    Mib(size as u64)
+}
+
+/// The answer for the loss of the other node, if each node has `memory`.
+fn answer(facts: &mut ClusterFacts, memory: i64) -> FailoverAnswer {
+    for node in &mut facts.nodes {
+        node.size = Some(NodeSize {
+            cpus: 64,
+            memory: mib(memory),
+            for_guests: mib(memory - OWN_USE - RESERVE),
+            used: Usage::default(),
+        });
+    }
+    failover(facts).nodes[1].ha.answer
+}
+
+/// The cluster without the sizes of its nodes. The peaks are those of the day.
+fn facts(day: &Day) -> ClusterFacts {
     let node_facts = |name| NodeFacts {
         name,
         online: true,
         in_maintenance: false,
         votes: 1,
-        size: Some(NodeSize {
-            cpus: 64,
-            memory: mib(memory),
-            for_guests: mib(memory - OWN_USE - RESERVE),
-            used: Usage::default(),
-        }),
+        size: None,
         agent: Ok(String::new()),
     };
     let guest_facts = |guest: &Guest| {
@@ -197,12 +200,11 @@ fn answer(day: &Day, memory: i64) -> FailoverAnswer {
             ha: Some(HaRules::default()),
         }
     };
-    let facts = ClusterFacts {
+    ClusterFacts {
         // A quorum device has the third vote.
         needed_votes: 1,
         nodes: [node(), other_node()].map(node_facts).into(),
         guests: day.guests.iter().map(guest_facts).collect(),
         ..ClusterFacts::default()
-    };
-    failover(&facts).nodes[1].ha.answer
+    }
 }

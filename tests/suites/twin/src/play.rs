@@ -22,7 +22,7 @@ pub(crate) struct Play<'a> {
 impl<'a> Play<'a> {
     pub(crate) fn new(day: &'a Day, with_agent: bool) -> Self {
         Self {
-            world: World::new(day),
+            world: World::new(day, with_agent),
             agent: with_agent.then(Agent::new),
             judge: Judge::new(with_agent),
             skips: true,

@@ -6,8 +6,15 @@ use crate::day::{Begins, Command, END, Edit, Event, Guest, LARGE, Trouble, What}
 /// The seconds between `make-room` and the start for which it was run.
 const MAKES_ROOM: u32 = 90;
 
+/// Adds the events of an episode that begins at a given second.
+type Episode = fn(&mut Draw, u32);
+
 fn is_stopped(guest: &Guest) -> bool {
     guest.begins == Begins::Stopped
+}
+
+fn may_grow(guest: &Guest) -> bool {
+    guest.tag == Some(LARGE) && guest.begins == Begins::Running
 }
 
 fn is_elsewhere(guest: &Guest) -> bool {
@@ -21,10 +28,11 @@ impl Draw {
             self.mixture(at);
         }
         // Each of these needs a certain order of events, which a mixture rarely has.
-        let planned: [(u32, fn(&mut Self, u32)); 7] = [
+        let planned: [(u32, Episode); 8] = [
             (100, Self::caches_fill),
             (70, Self::backup_of_stopped_vms),
             (60, Self::start_after_make_room),
+            (40, Self::start_beside_grown_guest),
             (50, Self::releases),
             (50, Self::raise),
             (50, Self::windows_update),
@@ -102,7 +110,7 @@ impl Draw {
         let vm = guest.id;
         let percent = match guest.tag == Some(LARGE) && self.chance(60) {
             true => self.rng.i64(120..=175),
-            false => self.rng.i64(45..=85),
+            false => self.rng.i64(45..=95),
         };
         let what = What::Rise {
             vm,
@@ -156,6 +164,7 @@ impl Draw {
                     .zip((at..).step_by(3))
                 {
                     self.add(at, What::Failover { vm: guest.id });
+                    self.rise_after_arrival(at, guest);
                 }
             }
             68..84 => self.migration(at),
@@ -168,9 +177,24 @@ impl Draw {
     }
 
     fn migration(&mut self, at: u32) {
-        if let Some(Guest { id: vm, .. }) = self.guest_where(is_elsewhere) {
+        if let Some(guest) = self.guest_where(is_elsewhere) {
             let speed = self.pick(&[110, 250]);
-            self.add(at, What::MigrateIn { vm, speed });
+            self.add(
+                at,
+                What::MigrateIn {
+                    vm: guest.id,
+                    speed,
+                },
+            );
+            self.rise_after_arrival(at, &guest);
+        }
+    }
+
+    /// A guest often has work waiting when it comes.
+    fn rise_after_arrival(&mut self, at: u32, guest: &Guest) {
+        if self.chance(60) {
+            let at = at + self.rng.u32(40..200);
+            self.rise(at, guest);
         }
     }
 
@@ -213,8 +237,7 @@ impl Draw {
 
     /// `rightsize` raises a guest, and the caches fill. A prepared VM gets the memory while it runs, so it is preferred.
     fn raise(&mut self, at: u32) {
-        let large =
-            self.guest_where(|guest| guest.tag == Some(LARGE) && guest.begins == Begins::Running);
+        let large = self.guest_where(may_grow);
         let guest = large.or_else(|| self.guest_where(|_| true)).unwrap();
         let percent = self.pick(&[125, 150, 200]);
         self.rightsize(at, guest.id, guest.memory * percent / 100);
@@ -239,6 +262,17 @@ impl Draw {
         if let Some(Guest { id: vm, .. }) = self.guest_where(is_stopped) {
             self.order(at, vm, Command::MakeRoom);
             self.add(at + MAKES_ROOM, What::Start { vm });
+        }
+    }
+
+    /// A guest that may grow beyond its configured size rises, and then a stopped VM wants its own memory.
+    fn start_beside_grown_guest(&mut self, at: u32) {
+        if let Some((large, stopped)) = self.guest_where(may_grow).zip(self.guest_where(is_stopped))
+        {
+            self.rise(at, &large);
+            let at = at + self.rng.u32(60..600);
+            self.add(at, What::Start { vm: stopped.id });
+            self.rise_after_arrival(at, &stopped);
         }
     }
 

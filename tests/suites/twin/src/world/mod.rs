@@ -213,7 +213,8 @@ impl Vm<'_> {
 }
 
 impl<'a> World<'a> {
-    pub(crate) fn new(day: &'a Day) -> Self {
+    /// The node at midnight. Only in a cluster `with_agents` can a guest of the other node be reduced.
+    pub(crate) fn new(day: &'a Day, with_agents: bool) -> Self {
         let vm = |guest: &'a Guest| Vm {
             guest,
             place: match guest.begins {
@@ -254,6 +255,7 @@ impl<'a> World<'a> {
             if let Begins::Elsewhere {
                 reduced_to: Some(size),
             } = guest.begins
+                && with_agents
             {
                 world.reduce_elsewhere(guest.id, size);
             }

@@ -83,13 +83,19 @@ impl World<'_> {
             return;
         }
         let event = self.day.events.get(self.happened).map(|event| event.at);
-        let next = [self.day.caches_fill_at, self.up_at, self.jobs_until, END]
-            .into_iter()
-            .chain(event)
-            .chain(self.troubles.iter().map(|(_, until)| *until))
-            .chain(self.vms.iter().flat_map(Vm::schedule))
-            .filter(|at| *at > now)
-            .fold(until, u32::min);
+        let next = [
+            self.day.caches_fill_at,
+            self.shuts_down_until,
+            self.up_at,
+            self.jobs_until,
+            END,
+        ]
+        .into_iter()
+        .chain(event)
+        .chain(self.troubles.iter().map(|(_, until)| *until))
+        .chain(self.vms.iter().flat_map(Vm::schedule))
+        .filter(|at| *at > now)
+        .fold(until, u32::min);
         self.now = now.max(next - RENEWS);
     }
 }

@@ -17,6 +17,8 @@ use crate::world::{Container, Vm, World, moment};
 pub(super) struct Watch {
     /// The second of the last reading, and the number of kills until then.
     last: Option<(u32, u64)>,
+    /// The view without readings, for this file. It is slow to make.
+    outline: Option<(String, VmView)>,
 }
 
 /// The memory that the node keeps for a container that grows before the agent reacts (`ContainerCgroup::growth_room`).
@@ -27,14 +29,16 @@ pub(super) fn sudden_growth(container: &Container) -> Mib {
 
 impl Watch {
     pub(super) fn view(&mut self, world: &World<'_>, vm: &Vm<'_>, since: Duration) -> VmView {
-        let (config, mut view) = (&vm.config, stopped(vm));
         let Some(container) = &vm.container else {
-            return view;
+            return stopped(vm);
         };
+        let config = &vm.config;
+        self.outline.take_if(|(text, _)| *text != vm.text);
+        let make = || (vm.text.clone(), outline(world, vm));
+        let mut view = self.outline.get_or_insert_with(make).1.clone();
         let (now, at) = (world.now, moment(world.now));
         let (read, kills) =
             (self.last.replace((now, container.kills))).unwrap_or((now, container.kills));
-        view.power = Power::Running;
         // The agent knows the uptime only if it has seen the start.
         if container.started > 0 {
             view.uptime = Reading::known(span(now - container.started), at, Source::Cgroup);
@@ -50,7 +54,6 @@ impl Watch {
         });
         view.cpu.vcpus = Reading::known(config.cores, at, Source::Cgroup);
         view.cpu.limit = Reading::known(config.cpulimit, at, Source::Cgroup);
-        view.cpu.ceiling = CPUS;
 
         let need = MemoryNeed {
             need: mib(vm.need()),
@@ -69,10 +72,16 @@ impl Watch {
             growth_room: sudden_growth(container),
         });
 
-        view.can = Capabilities::none(CapabilityCause::OnlyForVms);
-        let node = (CPUS, mib(world.day.memory));
-        view.can.container = container_capabilities(config, Some(config.cores), node);
         view.levers = lever_states(&view, at);
         view
     }
+}
+
+fn outline(world: &World<'_>, vm: &Vm<'_>) -> VmView {
+    let (config, mut view) = (&vm.config, stopped(vm));
+    (view.power, view.cpu.ceiling) = (Power::Running, CPUS);
+    view.can = Capabilities::none(CapabilityCause::OnlyForVms);
+    let node = (CPUS, mib(world.day.memory));
+    view.can.container = container_capabilities(config, Some(config.cores), node);
+    view
 }
