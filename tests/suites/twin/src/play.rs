@@ -5,8 +5,9 @@ use crate::day::{Command, Day, END, What};
 use crate::judge::{Findings, Judge};
 use crate::world::World;
 
-/// The seconds between two guests that the admin shuts down because releases wait for memory.
-const NEXT_SHUTDOWN: u32 = 30;
+/// The seconds between two guests that the admin shuts down because releases wait for memory. Each release
+/// tries again in that time.
+const NEXT_SHUTDOWN: u32 = 80;
 /// The seconds in which the balloon of the largest released VM empties.
 const EMPTIES: u32 = 180;
 
