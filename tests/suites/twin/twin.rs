@@ -118,7 +118,6 @@ fn check(
         }
     }
     let listed = |kind: Kind| known.iter().find(|(known, _)| *known == kind);
-    let first_new = seeds_of.keys().find(|kind| listed(**kind).is_none());
     let shown = std::env::var("TWIN_SHOW").ok();
     for (kind, seeds) in &seeds_of {
         let first = Vec::from_iter(seeds.iter().take(20));
@@ -126,9 +125,8 @@ fn check(
             "{kind:?} on {} days, first with the seeds {first:?}",
             seeds.len()
         );
-        // The search for the shortest list runs a day dozens of times, so only the first new kind gets a report.
         let is_named = |names: &String| names.split(',').any(|name| name == format!("{kind:?}"));
-        if shown.as_ref().map_or(first_new == Some(kind), is_named) {
+        if shown.as_ref().map_or(listed(*kind).is_none(), is_named) {
             let (day, findings) = days.iter().find(|(day, _)| day.seed == *first[0]).unwrap();
             println!("{}", report(day, findings, *kind));
         }
@@ -174,7 +172,12 @@ fn the_agent_fails_in_no_other_way_than_the_listed_ones() {
     show("Days of the twin test", &Summary(groups));
 
     let days = Vec::from_iter(runs.iter().map(|(day, run)| (day, &run.with_agent)));
-    check(&days, known::DAYS, |day| !day.sizes_fit, describe_shortest);
+    // The search for the shortest list runs a day dozens of times.
+    let report = match std::env::var_os("TWIN_SHRINK") {
+        Some(_) => describe_shortest,
+        None => describe,
+    };
+    check(&days, known::DAYS, |day| !day.sizes_fit, report);
 }
 
 #[test]

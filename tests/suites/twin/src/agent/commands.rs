@@ -59,9 +59,9 @@ impl CommandRun<'_, '_> {
 
     fn run_plans(&mut self, command: &mut impl GuestCommand) -> Result<(), Refusal> {
         let mut readings = CommandReadings::default();
+        let mut guest = read_guest(self.world, self.id)?;
         loop {
             let (world, id) = (&*self.world, self.id);
-            let guest = read_guest(world, id)?;
             let planned = command.plan(&Inputs {
                 files: &world.files,
                 guest: &guest,
@@ -90,6 +90,7 @@ impl CommandRun<'_, '_> {
                     if plan.is_last {
                         return Ok(());
                     }
+                    guest = read_guest(self.world, id)?;
                 }
                 (Err(Refusal::Needs(Needed::Vm)), _) => {
                     readings.vm = Some(Ok(vm_readings(world, id)));

@@ -19,7 +19,8 @@ use vm_autoscale_model::{
 };
 use vm_autoscale_observe::Readings;
 use vm_autoscale_plans::{
-    HeldMemory, Prepare, PrepareOrder, Refusal, Release, Rightsize, UndoPrepare, memory_at_start,
+    HeldMemory, Needed, Prepare, PrepareOrder, Refusal, Release, Rightsize, UndoPrepare,
+    memory_at_start,
 };
 use vm_autoscale_pve::ladder::ModuleLimits;
 
@@ -88,6 +89,10 @@ impl Process {
     ) -> Result<(), Refusal> {
         let (vm, account) = (vm_id(id), self.account.as_ref());
         let account = account.filter(|(at, _)| at + 1 >= world.now);
+        // Planning is slow, and a release for which the node has lacked memory would only ask for the account again.
+        if command == Command::Release && self.retries.contains_key(&id) && account.is_none() {
+            return Err(Refusal::Needs(Needed::Memory));
+        }
         let mut run = CommandRun {
             world,
             id,
@@ -425,6 +430,7 @@ impl Agent {
                 _ => {
                     if is_release {
                         self.learned.retain(|other| other != vm);
+                        process.retries.remove(&id);
                     }
                     world.read_config(id);
                     process.observer.changed(id);

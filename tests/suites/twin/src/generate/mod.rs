@@ -185,6 +185,11 @@ impl Draw {
                 let deflate_on_oom = self.chance(40);
                 self.order(at, vm, Command::Prepare { deflate_on_oom });
                 self.add(at + 60, What::PowerCycle { vm });
+                // The agent has hardly reduced the VM yet, so a raise is the command's own.
+                if !self.day.sizes_fit && self.chance(40) {
+                    self.order(at + 75, vm, Command::Rightsize(guest.memory * 3 / 2));
+                    self.add(at + 120, What::CachesFill { lasts: 60 });
+                }
             }
         }
     }

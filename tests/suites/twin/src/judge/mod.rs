@@ -25,6 +25,8 @@ pub use restored::differences;
 const SETTLED: u32 = 60;
 /// The seconds for which `make-room` promises to hold the memory.
 const ROOM_IS_HELD: u32 = 300;
+/// The seconds after a rise in which the memory of a guest does not count as idle.
+const PEAK_COUNTS: u32 = 3600;
 
 /// The troubles in which the agent can return memory, but cannot reclaim any in time.
 const HINDRANCES: [Trouble; 5] = [
@@ -224,17 +226,21 @@ impl Judge {
             return;
         };
         let idle = |other: &Vm<'_>| {
-            let keeps = (other.need() * 5 / 4 + 1024).max(other.configured_size / 2);
-            let gives = other.is_here() && other.is_managed() && other.config.lock.is_none();
-            if gives {
-                (other.resident() - QEMU - keeps).max(0)
-            } else {
-                0
+            let has_risen = |event: &Event| {
+                matches!(event.what, What::Rise { vm, .. } if vm == other.guest.id)
+                    && event.end() + PEAK_COUNTS > world.now
+            };
+            let is_calm = other.config.lock.is_none() && !world.past().any(has_risen);
+            let least = other.guest.balloon.unwrap_or(other.configured_size / 4);
+            let keeps = (other.need() * 5 / 4 + 1024).max(least);
+            match other.is_here() && other.is_managed() && is_calm {
+                true => (other.resident() - QEMU - keeps).max(0),
+                false => 0,
             }
         };
         let idle: i64 = world.vms.iter().map(idle).sum();
         let lacks = qemu.memory - world.available();
-        if lacks > 0 && idle > lacks + RESERVE {
+        if lacks > 0 && idle > RESERVE {
             let what =
                 format!("VM {id} lacks {lacks} MiB at its start, and managed VMs have {idle} idle");
             self.fail(world, Kind::MakeRoomInVain, what);

@@ -79,7 +79,7 @@ impl Watch {
 }
 
 fn outline(world: &World<'_>, vm: &Vm<'_>) -> VmView {
-    let (config, mut view) = (&vm.config, stopped(vm));
+    let mut view = stopped(vm);
     (view.power, view.cpu.ceiling) = (Power::Running, CPUS);
     view.can = capabilities(world, vm);
     view
