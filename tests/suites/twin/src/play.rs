@@ -5,8 +5,9 @@ use crate::day::{Command, Day, END, What};
 use crate::judge::{Findings, Judge};
 use crate::world::World;
 
-/// The seconds between two guests that the admin shuts down because releases wait for memory.
-const NEXT_SHUTDOWN: u32 = 30;
+/// The seconds between two guests that the admin shuts down because releases wait for memory. Each release
+/// tries again in that time.
+const NEXT_SHUTDOWN: u32 = 80;
 /// The seconds in which the balloon of the largest released VM empties.
 const EMPTIES: u32 = 180;
 
@@ -22,7 +23,7 @@ pub(crate) struct Play<'a> {
 impl<'a> Play<'a> {
     pub(crate) fn new(day: &'a Day, with_agent: bool) -> Self {
         Self {
-            world: World::new(day),
+            world: World::new(day, with_agent),
             agent: with_agent.then(Agent::new),
             judge: Judge::new(with_agent),
             skips: true,

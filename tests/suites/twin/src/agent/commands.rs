@@ -59,9 +59,9 @@ impl CommandRun<'_, '_> {
 
     fn run_plans(&mut self, command: &mut impl GuestCommand) -> Result<(), Refusal> {
         let mut readings = CommandReadings::default();
+        let mut guest = read_guest(self.world, self.id)?;
         loop {
             let (world, id) = (&*self.world, self.id);
-            let guest = read_guest(world, id)?;
             let planned = command.plan(&Inputs {
                 files: &world.files,
                 guest: &guest,
@@ -90,6 +90,7 @@ impl CommandRun<'_, '_> {
                     if plan.is_last {
                         return Ok(());
                     }
+                    guest = read_guest(self.world, id)?;
                 }
                 (Err(Refusal::Needs(Needed::Vm)), _) => {
                     readings.vm = Some(Ok(vm_readings(world, id)));
@@ -127,6 +128,7 @@ impl CommandRun<'_, '_> {
             }
             Step::Configure(settings) | Step::ApplyPending(settings) => self.configure(settings)?,
             Step::ResizeContainer(size) => {
+                self.try_soft_limit(*size)?;
                 self.configure(&[Setting::new("memory", size.0.to_string())])?;
                 self.set_limits(*size);
             }
@@ -147,6 +149,9 @@ impl CommandRun<'_, '_> {
 
     fn restore(&mut self, command: &SetCommand) -> Result<(), String> {
         let options = options(command);
+        if let Some(size) = command.memory() {
+            self.try_soft_limit(size)?;
+        }
         self.executor.record_intent(self.world, self.id, &options)?;
         // A value that Proxmox VE refuses causes only a warning.
         self.executor.run_qm(self.world, self.id, &options).ok();
@@ -154,6 +159,15 @@ impl CommandRun<'_, '_> {
             self.set_limits(size);
         }
         Ok(())
+    }
+
+    /// The executor watches a container under a lower soft limit first, and gives up if its programs do not fit.
+    fn try_soft_limit(&self, size: Mib) -> Result<(), String> {
+        let vm = self.world.vm(self.id);
+        match vm.container.is_some() && vm.need() > size.0 as i64 {
+            true => Err(format!("the container needs more than {size}")),
+            false => Ok(()),
+        }
     }
 
     /// The executor also writes the limits of a container to its control group.
