@@ -28,7 +28,7 @@ pub(crate) async fn nothing_to_release(
     if context.executor.facts(vm).await?.is_some() || config.tags.iter().any(opted_in) {
         return Ok(None);
     }
-    let read = with_inputs(context, vm, Default::default(), |inputs| is_listed(inputs)).await;
+    let read = with_inputs(context, vm, Default::default(), is_listed).await;
     let (guest, is_listed) = read.map_err(|why| problem(vm, why).message)?;
     if is_listed.map_err(|why| problem(vm, why).message)? {
         return Ok(None);

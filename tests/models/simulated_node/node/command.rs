@@ -13,6 +13,7 @@ pub use crate::ha::HaState;
 /// file after it has carried out the command, or renames it to `<anything>.rejected` and writes the reason into it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "snake_case", deny_unknown_fields)]
+#[allow(clippy::large_enum_variant, reason = "one command exists at a time")]
 pub enum Command {
     /// Changes the load of a guest. The time of its curves starts again.
     Load {
