@@ -10,7 +10,43 @@ use vm_autoscale_twin::judge::Kind::{self, *};
 pub(crate) type List = &'static [(Kind, [usize; 2])];
 
 /// The failures on the days whose configured sizes fit, and on the overcommitted days.
-pub(crate) const DAYS: List = &[];
+pub(crate) const DAYS: List = &[
+    (HostKill(AgentAbsent), [0, 12]),
+    (HostKill(DeflateOnOom), [0, 11]),
+    (HostKill(GrownGuest), [1, 0]),
+    (HostKill(ReclaimHindered), [0, 21]),
+    (HostKill(StartAfterMakeRoom), [0, 1]),
+    (HostKill(WindowsBoots), [0, 22]),
+    (HostKill(AfterCommand), [0, 1]),
+    (HostKill(NodeBoots), [0, 7]),
+    (HostKill(Arrival), [0, 45]),
+    (HostKill(ProgramRises), [0, 5]),
+    (HostKill(CachesGrow), [0, 35]),
+    (GuestKill(AboveConfiguredSize), [90, 85]),
+    (GuestKill(AutoBallooning), [5, 10]),
+    (GuestKill(NodeShutdown), [0, 14]),
+    (GuestKill(AgentStopped), [2, 9]),
+    (GuestKill(Paused), [2, 19]),
+    (GuestKill(PendingSmallerMemory), [0, 1]),
+    (GuestKill(GrownNeighbour), [0, 12]),
+    (GuestKill(NodeAtReserve), [0, 73]),
+    (GuestKill(ReducedContainer), [5, 0]),
+    (GuestKill(FastRise), [8, 143]),
+    (GuestKill(ModerateRise), [0, 4]),
+    (GuestKill(SlowRise), [0, 1]),
+    (LossOnlyWithAgent, [13, 0]),
+    (WorseDay, [6, 3]),
+    (ShrinksAndGrows, [1, 30]),
+];
 
 /// The failures after the loss of a node: with page caches as slow as the answer about failover assumes, and with fast ones.
-pub(crate) const FAILOVERS: List = &[];
+pub(crate) const FAILOVERS: List = &[
+    (HostKill(WindowsBoots), [0, 21]),
+    (HostKill(Arrival), [0, 26]),
+    (HostKill(CachesGrow), [0, 21]),
+    (GuestKill(TooSmallAtRest), [0, 0]),
+    (GuestKill(FastRise), [7, 4]),
+    (GuestKill(ModerateRise), [0, 0]),
+    (OwnShrink, [0, 1]),
+    (ShrinksAndGrows, [0, 0]),
+];
