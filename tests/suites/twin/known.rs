@@ -37,6 +37,16 @@ pub(crate) const DAYS: List = &[
     (LossOnlyWithAgent, [13, 0]),
     (WorseDay, [6, 3]),
     (ShrinksAndGrows, [1, 30]),
+    (GuestKill(Unmanaged), [0, 0]),         // seed 100327
+    (GuestKill(Migration), [0, 0]),         // seed 100056
+    (GuestKill(SlowRiseInTrouble), [0, 0]), // seed 100239
+    (OwnShrink, [0, 0]),                    // seed 100434
+    (CommandOvercommits, [0, 0]),           // seed 100687
+    (MakeRoomInVain, [0, 0]),               // seed 100929
+    (FileNotRestored, [0, 0]),              // seed 100224
+    (GuestNotRestored, [0, 0]),             // seed 100146
+    (KeepsDeflatedMemory, [0, 0]),          // seed 100761
+    (GuestKeepsMore, [0, 0]),               // seed 100386
 ];
 
 /// The failures after the loss of a node: with page caches as slow as the answer about failover assumes, and with fast ones.
@@ -44,9 +54,9 @@ pub(crate) const FAILOVERS: List = &[
     (HostKill(WindowsBoots), [0, 21]),
     (HostKill(Arrival), [0, 26]),
     (HostKill(CachesGrow), [0, 21]),
-    (GuestKill(TooSmallAtRest), [0, 0]),
+    (GuestKill(TooSmallAtRest), [0, 0]), // seed 100243
     (GuestKill(FastRise), [7, 4]),
-    (GuestKill(ModerateRise), [0, 0]),
+    (GuestKill(ModerateRise), [0, 0]), // seed 100582
     (OwnShrink, [0, 1]),
-    (ShrinksAndGrows, [0, 0]),
+    (ShrinksAndGrows, [0, 0]), // seed 100165
 ];
