@@ -30,7 +30,8 @@ select:
   # any characters, ? matches one), and other tags. Everyone with the right to edit the options of a VM can also rename it.
   # Default: none.
   vms: [101, 200-299, pool:production, "name:web-*"]
-  # VMs that are never managed, in the same notation. Default: none.
+  # Guests that neither the agent nor a command changes, in the same notation. The tag no-autoscale excludes a guest too.
+  # Default: none.
   exclude: [900, tag:legacy]
 
 # How VMs are scaled. A key that a profile does not set has the value of the profile "default".
@@ -108,7 +109,7 @@ profiles:
 
     # The use of the QEMU guest agent in a Linux VM with "agent: 1". It starts no program in the guest.
     # off     none
-    # read    read /proc/meminfo of a VM without balloon statistics once a minute, for the report and the history. A VM
+    # read    read /proc/meminfo of a VM without balloon statistics every 70 seconds, for the report and the history. A VM
     #         that is not managed has the value of its own section or of the profile default
     # online  also bring plugged vCPUs and memory modules online in a managed VM
     guest_agent: off
@@ -275,8 +276,8 @@ history:
   # The maximum size of /var/lib/vm-autoscale/history.db, 32MiB to 64GiB; the oldest samples are deleted first. A VM
   # needs 0.7 MiB in its first year.
   max_size: 512MiB
-  # Whether the agent also reads the guests that it does not manage, once a minute, for `vm-autoscale report` and its
-  # metrics. It does not change them.
+  # Whether the agent also reads the guests that it does not manage, every ten seconds, for `vm-autoscale report` and
+  # its metrics. It does not change them.
   all_guests: true
 
 # The cost of VMs: `vm-autoscale ledger`. Default: no prices.

@@ -158,6 +158,8 @@ pub(super) fn state() -> State {
             channels: Vec::new(),
         },
         releases: Vec::new(),
+        power_cycles: Vec::new(),
+        reduced_copies: Vec::new(),
         problems: Vec::new(),
         quorate: Reading::known(true, ago(1), Source::ConfigFile),
         pause: None,

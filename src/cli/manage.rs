@@ -51,16 +51,7 @@ pub(super) struct ManagedGuests {
 }
 
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
-    let mut selected = args.selection.resolve(layout)?;
-    // The daemon refuses an excluded guest. That is a failure only if the admin has named the guest.
-    if args.selection.all {
-        let root = layout.clone();
-        let excluded = move || Some(read_active_settings(&root).ok()?.select.exclude);
-        selected.exclude(
-            etc_pve::with_deadline(excluded)?.unwrap_or_default(),
-            layout,
-        )?;
-    }
+    let selected = args.selection.resolve_for_change(layout)?;
     let failures = selected.not_here();
     if args.selection.single().is_some() {
         let guest = selected.here.first().ok_or_else(|| failures.concat())?;

@@ -22,7 +22,7 @@ use vm_autoscale_record::logging;
 /// If cpu.max or memory.max is above its size, a Linux VM gets CPU hotplug, more cores and more memory, held back by vcpus
 /// and the balloon. A VM that the command names alone gets CPU hotplug and a balloon device also without such a limit. Memory
 /// hotplug needs the setting memory.method: dimm. The settings take effect with the next power cycle, also one after a
-/// crash. The agent never reboots a guest. Containers need no preparation.
+/// crash. The agent never reboots a guest. Containers need no preparation. An excluded guest gets only the undo.
 ///
 /// The exit code is 3 while a setting is missing or waits for a power cycle. With --yes, this applies only if the command
 /// names nothing but one VMID.
@@ -66,7 +66,10 @@ pub(super) struct PreparedGuests {
 }
 
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
-    let selected = args.selection.resolve(layout)?;
+    let selected = match args.undo {
+        true => args.selection.resolve(layout)?,
+        false => args.selection.resolve_for_change(layout)?,
+    };
     let mut failures = selected.not_here();
     let _log = args.offline.then(|| logging::to_journal(layout));
     if args.selection.single().is_some() {

@@ -14,14 +14,15 @@ use crate::commands::rightsize::without_daemon;
 use vm_autoscale_api::{LeftOut, SizesSet};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::report::{GuestNeed, NoAdvice, ResourceNeed, SizeVerdict};
-use vm_autoscale_model::{Command, Cores, Mib, Resource, VmId};
+use vm_autoscale_model::{Command, Cores, GuestKind, Mib, Resource, VmId, is_worth_a_cut};
 use vm_autoscale_record::logging;
 use vm_autoscale_report::words;
 
-/// Show or set the sizes that the report advises
+/// Show or set the sizes that the report recommends
 ///
 /// Oversized guests get less memory, and starved guests more memory or cores. A smaller size needs a week of evidence without
-/// a shortage at that size. A container changes at once. A running VM shrinks with its next power cycle, also one after a
+/// a shortage at that size, stays above every known peak and every minimum, and takes at most half of a VM's memory. Excluded
+/// guests are left out. A container gets less only if the command names it, and changes at once. A running VM shrinks with its next power cycle, also one after a
 /// crash, and grows at once if it has hotplug or a balloon with room. The agent never reboots a guest. For a managed or
 /// prepared guest, this changes the owner's size. The command needs no opt-in and no running agent.
 ///
@@ -133,11 +134,26 @@ fn set_advised(
     guest: &SelectedGuest,
     need: &GuestNeed,
 ) -> Result<SizesSet, Failure> {
+    if need.excluded {
+        let mut set = SizesSet::unchanged(guest.id, guest.kind);
+        let why = "select.exclude or the tag no-autoscale excludes it".to_owned();
+        set.left_out.push(LeftOut {
+            resource: Resource::Memory,
+            why,
+        });
+        return Ok(set);
+    }
+    let may_cut = guest.kind == GuestKind::Qemu || args.selection.names(guest);
+    let lower_limit = (may_cut && gains_nothing(&need.memory)).then(|| lower_limit(&need.memory));
     let idle = need.cpu.least;
-    let idle = idle.filter(|_| args.idle_cores && has_idle_cores(&need.cpu));
+    let idle = idle.filter(|_| args.idle_cores && may_cut && gains_nothing(&need.cpu));
     let cpu = need.cpu.advised.or(idle);
     let cpu = cpu.map(|cores| Cores::from_f64(cores).ceil());
-    let memory = need.memory.advised.map(Mib::from_f64);
+    let memory = need
+        .memory
+        .advised
+        .or(lower_limit.clone().and_then(Result::ok));
+    let memory = memory.map(Mib::from_f64);
     let command = |dry_run| Command::Rightsize {
         vmid: guest.id,
         cpu,
@@ -156,27 +172,58 @@ fn set_advised(
     let changes_cpu = args.idle_cores || need.cpu.is_starved();
     let is_asked_for = |resource: &Resource| *resource == Resource::Memory || changes_cpu;
     for resource in Resource::ALL.into_iter().filter(is_asked_for) {
-        let why = reason_for_no_size(resource, need.resource(resource));
+        let own = need.resource(resource);
+        let why = match (resource, &lower_limit) {
+            (Resource::Memory, Some(lower)) => lower.clone().err(),
+            _ if !may_cut && gains_nothing(own) => Some(
+                "a lower limit frees nothing, so a container is cut only if the command names it"
+                    .to_owned(),
+            ),
+            _ => reason_for_no_size(resource, own),
+        };
         set.left_out
             .extend(why.map(|why| LeftOut { resource, why }));
     }
     Ok(set)
 }
 
-fn has_idle_cores(cpu: &ResourceNeed) -> bool {
-    cpu.no_advice == Some(NoAdvice::GainsNothing)
+/// Whether a smaller size would be enough, and would free nothing.
+fn gains_nothing(need: &ResourceNeed) -> bool {
+    need.no_advice == Some(NoAdvice::GainsNothing)
+}
+
+/// The memory for a container that the admin wants to cut, or the reason why it keeps its limit.
+fn lower_limit(need: &ResourceNeed) -> Result<f64, String> {
+    if let Some(from) = need.holds_from {
+        return Err(format!(
+            "a smaller size needs a week of data, which it has on {}",
+            words::day(from)
+        ));
+    }
+    let sizes = need.configured.zip(need.least);
+    match sizes.filter(|(size, least)| is_worth_a_cut(Resource::Memory, *size, *least)) {
+        Some((_, least)) => Ok(least),
+        None => Err(floors(Resource::Memory, need).unwrap_or_else(|| {
+            "with its page cache, it has used most of its limit since its start".to_owned()
+        })),
+    }
+}
+
+/// The minimum and the earlier peak that forbid a cut, if there are any.
+fn floors(resource: Resource, need: &ResourceNeed) -> Option<String> {
+    Some(words::floors(resource, need).join("; ")).filter(|text| !text.is_empty())
 }
 
 /// The reason why the report advises no size, unless the size fits or only idle cores are at stake.
 fn reason_for_no_size(resource: Resource, need: &ResourceNeed) -> Option<String> {
     match (resource, need.verdict) {
-        _ if need.advised.is_some() || has_idle_cores(need) => None,
+        _ if need.advised.is_some() || gains_nothing(need) => None,
         (Resource::Memory, SizeVerdict::Stopped) => Some("it does not run".to_owned()),
         (Resource::Memory, SizeVerdict::Unknown) => Some(match need.missing.last() {
             Some(why) => format!("its need is unknown: {why}"),
             None => "its need is unknown".to_owned(),
         }),
-        _ => words::no_advice(resource, need),
+        _ => words::no_advice(resource, need).or_else(|| floors(resource, need)),
     }
 }
 

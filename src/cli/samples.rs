@@ -66,7 +66,10 @@ pub(super) fn trends(args: &TrendsArgs, layout: &Layout, format: OutputFormat) -
         let mut trends = reader.trends(args.vm, &most.unwrap_or_default(), clock::now())?;
         // The size is that of `report`, as in the daemon's answer.
         let is_managed = state.is_some_and(|state| state.vm(args.vm).is_some());
-        if let Ok(Some(guest)) = block_on(one_guest(layout, args.vm, is_managed)) {
+        let settings = super::read_active_settings(layout)
+            .unwrap_or_default()
+            .into();
+        if let Ok(Some(guest)) = block_on(one_guest(layout, settings, args.vm, is_managed)) {
             trends.follow_report(&guest);
         }
         Ok(trends)

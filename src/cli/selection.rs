@@ -4,7 +4,7 @@ mod words;
 
 use std::collections::BTreeMap;
 
-use super::{Failure, etc_pve};
+use super::{Failure, etc_pve, other_nodes, read_active_settings};
 use vm_autoscale_config::{Scalar, Tag};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::present::unknown_guest;
@@ -78,6 +78,43 @@ impl Selection {
         self.guests.iter().chain(&self.pool).chain(&self.tag)
     }
 
+    /// Whether the admin has named `guest` itself, by its VMID or its whole name. Another node passes a pool or a tag on as
+    /// VMIDs, so only a single VMID counts in its command.
+    pub(super) fn names(&self, guest: &SelectedGuest) -> bool {
+        if other_nodes::is_relayed() {
+            return self.single() == Some(guest.id);
+        }
+        self.patterns().any(|pattern| match pattern {
+            VmPattern::Name(name) => name.eq_ignore_ascii_case(&guest.name),
+            other => other.single_id() == Some(guest.id),
+        })
+    }
+
+    /// As [`Self::resolve`], for a command that changes guests. It leaves out the excluded guests of this node, unless they
+    /// are named: the command then refuses them with the reason.
+    ///
+    /// # Errors
+    /// As [`Self::resolve`].
+    pub(super) fn resolve_for_change(&self, layout: &Layout) -> Result<Selected, Failure> {
+        let mut selected = self.resolve(layout)?;
+        let (selection, layout) = (self.clone(), layout.clone());
+        let without_excluded = move || {
+            // The command itself reports the files that cannot be read.
+            if let (Ok(settings), Ok(datacenter)) =
+                (read_active_settings(&layout), Datacenter::read(&layout))
+            {
+                selected.here.retain(|guest| {
+                    let text = pmxcfs::read_vm_config(&layout, &guest.node, guest.id);
+                    let config = VmConfig::parse(&text.ok().flatten().unwrap_or_default());
+                    let candidate = datacenter.candidate(guest.id, &config);
+                    selection.names(guest) || settings.exclusion(&candidate).is_none()
+                });
+            }
+            selected
+        };
+        Ok(etc_pve::with_deadline(without_excluded)?)
+    }
+
     /// Looks the guests up in /etc/pve. Only its own VMID selects a template.
     ///
     /// # Errors
@@ -136,27 +173,6 @@ impl Selection {
 }
 
 impl Selected {
-    /// Drops the guests of this node that one of `patterns` matches.
-    ///
-    /// # Errors
-    /// As [`Selection::resolve`].
-    pub(super) fn exclude(
-        &mut self,
-        patterns: Vec<VmPattern>,
-        layout: &Layout,
-    ) -> Result<(), Failure> {
-        if !patterns.is_empty() {
-            let excluded = Selection {
-                guests: Guests(patterns),
-                ..Selection::default()
-            };
-            let excluded = excluded.resolve(layout)?.here;
-            self.here
-                .retain(|guest| excluded.iter().all(|other| other.id != guest.id));
-        }
-        Ok(())
-    }
-
     /// One sentence for each part of the selection that a command on this node cannot serve.
     pub(super) fn not_here(&self) -> Vec<String> {
         let unmatched = self.unmatched.iter().map(|pattern| match pattern.single_id() {
@@ -212,6 +228,30 @@ fn read_tag(text: &str) -> Result<VmPattern, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_its_vmid_or_its_whole_name_names_a_guest() {
+        let guest = SelectedGuest {
+            id: "200".parse().unwrap(),
+            kind: GuestKind::Lxc,
+            node: "pve1".parse().unwrap(),
+            name: "notes".to_owned(),
+        };
+        let names = |word| {
+            let guests = Guests(vec![read_guest(word).unwrap()]);
+            Selection {
+                guests,
+                ..Selection::default()
+            }
+            .names(&guest)
+        };
+        assert_eq!(["200", "Notes"].map(names), [true; 2]);
+        assert_eq!(
+            ["200-299", "no*", "pool:lab", "tag:notes"].map(names),
+            [false; 4]
+        );
+        assert!(!Selection::default().names(&guest));
+    }
 
     #[test]
     fn a_word_is_a_name_unless_it_has_the_form_of_a_number_or_a_range() {

@@ -2,7 +2,7 @@
 
 mod next_step;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal, Write};
 
 use anstyle::{AnsiColor, Style};
@@ -20,7 +20,7 @@ use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::present::{counted, span};
 use vm_autoscale_model::{ChangeResult, GuestKind, MemoryRoom, Mib, Moment, Problem, Viewer, VmId};
-use vm_autoscale_record::{State, VmState};
+use vm_autoscale_record::{ReducedCopy, State, VmState};
 
 pub(super) use next_step::unmet_need;
 
@@ -180,9 +180,10 @@ fn warnings(state: &State, now: Moment) -> Vec<String> {
     let mut lines = agent_warnings(state, now);
     for problem in &state.problems {
         match Problem::from(problem.what.clone()) {
-            Problem::Killed(Some(vm)) => lines.push(format!("VM {vm}: {}", problem.why)),
             // The guest can be unmanaged, and then has no row.
-            Problem::Rightsized(vm) => lines.push(format!("Guest {vm}: {}", problem.why)),
+            Problem::Killed(Some(vm)) | Problem::Rightsized(vm) => {
+                lines.push(format!("Guest {vm}: {}", problem.why))
+            }
             Problem::Killed(None) => lines.push(format!("Node {}: {}", state.node, problem.why)),
             _ => {}
         }
@@ -224,10 +225,15 @@ fn screen(state: &State, now: Moment, width: usize, last_day: &LastDay) -> Strin
         promised => format!("; guests may still fill {promised}\n"),
     };
     text.extend(state.host.room.map(room_for_starts));
+    text.extend(pending_sizes(state));
+    for ReducedCopy { vmid, command } in &state.reduced_copies {
+        text += &format!(
+            "Guest {vmid} is a backup or a clone of a reduced guest, according to its notes. If so, restore its size:\n  {command}\n"
+        );
+    }
     if state.vms.is_empty() {
         return text;
     }
-    text.extend(pending_sizes(state));
     let (table, legend) = if width < MEDIUM {
         let legend = "need/has, in cores and GiB. More: vm-autoscale explain VMID";
         (narrow_table(state, now), legend)
@@ -255,7 +261,8 @@ fn room_for_starts(room: MemoryRoom) -> String {
     line + "\n"
 }
 
-/// The line about the VMs whose sizes or levers change with their next power cycle.
+/// The line about the guests whose sizes or methods change with their next power cycle. It has no ranges, so that a shell
+/// loop can use its VMIDs.
 fn pending_sizes(state: &State) -> Option<String> {
     const OPTIONS: [&str; 7] = [
         "balloon", "cores", "hotplug", "memory", "numa", "sockets", "vcpus",
@@ -265,11 +272,12 @@ fn pending_sizes(state: &State) -> Option<String> {
             .iter()
             .any(|option| OPTIONS.contains(&option.as_str()))
     };
-    let vms: Vec<VmId> = state.vms.iter().filter(waits).map(|vm| vm.vmid).collect();
+    let managed = state.vms.iter().filter(waits).map(|vm| &vm.vmid);
+    let vms = BTreeSet::from_iter(managed.chain(&state.power_cycles));
     (!vms.is_empty()).then(|| {
         format!(
             "New sizes wait for a power cycle (a crash applies them too): {}\n",
-            words::ranges(&vms)
+            Vec::from_iter(vms.into_iter().map(VmId::to_string)).join(" ")
         )
     })
 }

@@ -7,7 +7,9 @@ use vm_autoscale_api::{Answer, ApiProblem, CallerRights, Managed, ProblemCode, R
 use vm_autoscale_cluster::released_path;
 use vm_autoscale_cluster::restore::SetCommand;
 use vm_autoscale_model::present::detail::ALREADY_MANAGED;
-use vm_autoscale_model::{AdminLimits, Candidate, OutcomeCause, Selection, Settings, VmId};
+use vm_autoscale_model::{
+    AdminLimits, Candidate, Exclusion, OutcomeCause, Selection, Settings, VmId,
+};
 use vm_autoscale_plans::without_opt_in;
 use vm_autoscale_pve::Datacenter;
 
@@ -158,6 +160,11 @@ async fn manage(
         return Ok(managed(own.profile.clone(), None));
     }
 
+    // The opt-in could otherwise end the exclusion by the tag, for example with a price.
+    if let Some(why @ Exclusion::Tag) = settings.exclusion(&now) {
+        return Err(refused(format!("{why}: {vm} is never managed")));
+    }
+
     let mut unmarked = now.clone();
     unmarked.member.is_released = false;
     if *rights == CallerRights::Admin
@@ -250,10 +257,8 @@ fn profile_with(
             own.profile
         )),
         Selection::Unusable(why) => Err(why),
-        Selection::No => Err(match settings.select.excluded(then) {
-            Some(entry) => {
-                format!("select.exclude in the configuration has {entry}: {vm} is never managed")
-            }
+        Selection::No => Err(match settings.exclusion(then) {
+            Some(why) => format!("{why}: {vm} is never managed"),
             None => format!(
                 "select.trust_tags is registered, and the tag {tag} is not: {}",
                 datacenter.register(&[tag.to_owned()])

@@ -1,18 +1,19 @@
-//! The check that the agent makes after each change of a managed VM's configuration: it repairs its own values where they no
-//! longer fit the next start, and reports the other conflicts as one problem.
+//! The check that the agent makes after each change of a guest's configuration. In a managed VM, it repairs its own values
+//! where they no longer fit the next start. It reports all other conflicts as one problem, also for a VM that `prepare` or
+//! `rightsize` has changed without an opt-in. The same check finds what `status` reminds of.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::{Context, Daemon, queue};
-use vm_autoscale_cluster::{Mounted, NextStart, OwnedConfig, Repair};
+use vm_autoscale_cluster::{Aftermath, GuestState, Mounted, NextStart, Repair};
 use vm_autoscale_host::pools;
-use vm_autoscale_model::{GuestAgentUse, GuestKind, Mib, Problem, Selection, VmId};
+use vm_autoscale_model::{GuestAgentUse, Mib, Problem, Reason, Selection, VmId};
 use vm_autoscale_pve::{Hotplug, VmConfig};
-use vm_autoscale_record::{HourlyWarnings, VmState};
+use vm_autoscale_record::{HourlyWarnings, ReducedCopy, VmState};
 
 /// The most VMs in one check, so that it ends within its time limit on a large node.
 const AT_A_TIME: usize = 32;
@@ -25,13 +26,36 @@ const OFFLINE: Mib = Mib(384);
 #[derive(Default)]
 pub(super) struct NextStarts {
     checked: BTreeMap<VmId, Checked>,
+    /// The last result for each guest.
+    found: BTreeMap<VmId, Aftermath>,
     is_running: bool,
     failures: HourlyWarnings,
 }
 
+impl queue::Queue {
+    /// The guests with values of this program that wait for a power cycle.
+    pub(crate) fn power_cycles(&self) -> Vec<VmId> {
+        let waiting = self
+            .next_starts
+            .found
+            .iter()
+            .filter(|(_, found)| found.waits);
+        waiting.map(|(vm, _)| *vm).collect()
+    }
+
+    /// The copies of reduced guests whose configured size only their notes know.
+    pub(crate) fn reduced_copies(&self) -> Vec<ReducedCopy> {
+        let copy = |(vm, found): (&VmId, &Aftermath)| {
+            let command = found.restore_command.clone()?;
+            Some(ReducedCopy { vmid: *vm, command })
+        };
+        self.next_starts.found.iter().filter_map(copy).collect()
+    }
+}
+
 struct Checked {
     config: Arc<VmConfig>,
-    doubts_modules: bool,
+    state: GuestState,
     /// Whether the VM got memory hotplug while it was stopped, and has not run since.
     has_untried_modules: bool,
     again: Option<Instant>,
@@ -48,10 +72,11 @@ pub(super) fn check_changed(daemon: &mut dyn Daemon) {
     let mut checked = std::mem::take(&mut daemon.queue().next_starts.checked);
     let due = find_due(daemon, &mut checked);
     for (vm, _) in checked
-        .extract_if(.., |vm, _| !is_served(daemon, *vm))
+        .extract_if(.., |vm, _| !daemon.guests().is_here(*vm))
         .collect::<Vec<_>>()
     {
         daemon.set_problem(Problem::NextStart(vm), None);
+        daemon.queue().next_starts.found.remove(&vm);
     }
     daemon.queue().next_starts.checked = checked;
     if due.is_empty() {
@@ -61,21 +86,16 @@ pub(super) fn check_changed(daemon: &mut dyn Daemon) {
     let Context { layout, node, .. } = daemon.context();
     let vms = due.clone();
     let work = pools::NEXT_START.run(move || {
-        let files = Mounted::new(layout);
-        let check = |(vm, doubts)| {
-            OwnedConfig::read(&files, &node, vm)
-                .ok()?
-                .next_start(&files, doubts)
-                .ok()
-        };
+        let files = Mounted::new(layout).for_one_pass();
+        let check = |(vm, state)| Aftermath::read(&files, &node, vm, state).ok();
         Vec::from_iter(vms.into_iter().map(check))
     });
     daemon.queue().next_starts.is_running = true;
     queue::spawn(daemon, work, |daemon, found| {
         daemon.queue().next_starts.is_running = false;
         let mut found = found.unwrap_or_default().into_iter();
-        for (vm, doubts_modules) in due {
-            follow_up(daemon, vm, doubts_modules, found.next().flatten());
+        for (vm, state) in due {
+            follow_up(daemon, vm, state, found.next().flatten());
         }
     });
 }
@@ -87,35 +107,25 @@ fn state_of(daemon: &dyn Daemon, vm: VmId) -> Option<&VmState> {
     state.vms.get(place).filter(|it| it.node == state.node)
 }
 
-fn is_served(daemon: &dyn Daemon, vm: VmId) -> bool {
-    state_of(daemon, vm).is_some()
-}
-
 fn is_free(daemon: &dyn Daemon, vm: VmId) -> bool {
     !daemon.activity().is_changing(vm) && !daemon.activity().is_reserved(vm)
 }
 
-/// The VMs to check, each with the doubt about its modules. They count as `checked` from now on.
-fn find_due(daemon: &dyn Daemon, checked: &mut BTreeMap<VmId, Checked>) -> Vec<(VmId, bool)> {
+/// The guests to check, each with its state. They count as `checked` from now on.
+fn find_due(daemon: &dyn Daemon, checked: &mut BTreeMap<VmId, Checked>) -> Vec<(VmId, GuestState)> {
     let (mut due, now) = (Vec::new(), Instant::now());
     let settings = daemon.context().settings;
-    for guest in daemon
-        .guests()
-        .local_guests()
-        .filter(|it| it.kind == GuestKind::Qemu)
-    {
-        let (vm, Ok(config), Some(state)) = (guest.id, guest.config, state_of(daemon, guest.id))
-        else {
+    let others = BTreeSet::from_iter(daemon.guests().running_others().map(|(_, vm)| vm.id));
+    for guest in daemon.guests().local_guests() {
+        let (vm, Ok(config)) = (guest.id, guest.config) else {
             continue;
         };
-        let last = checked.get(&vm);
+        let (last, managed) = (checked.get(&vm), state_of(daemon, vm));
         let has_modules = |config: &VmConfig| config.hotplug.contains(&Hotplug::Memory);
-        let has = state
-            .memory
-            .allocation
-            .get()
-            .map(|has| Mib::from_f64(has.value()));
+        let has = managed.and_then(|state| state.memory.allocation.get());
+        let has = has.map(|has| Mib::from_f64(has.value()));
         let has_untried_modules = has_modules(&config)
+            && managed.is_some()
             && has.is_none()
             && last.is_some_and(|last| last.has_untried_modules || !has_modules(&last.config));
         // The guest agent brings modules online only after the boot.
@@ -126,25 +136,31 @@ fn find_due(daemon: &dyn Daemon, checked: &mut BTreeMap<VmId, Checked>) -> Vec<(
                 .map(|guest| settings.selection(&guest));
             matches!(selection, Some(Selection::Managed(own)) if own.guest_agent == GuestAgentUse::Online)
         };
-        let is_offline = state.memory.target.is_none()
+        let is_offline = managed.is_some_and(|state| state.memory.target.is_none())
             && has.is_some_and(|has| has + OFFLINE < config.memory_given());
-        let doubts_modules =
-            has_modules(&config) && (has_untried_modules || is_offline || needs_guest_agent());
+        let state = GuestState {
+            is_managed: managed.is_some(),
+            runs: managed.map_or(others.contains(&vm), |state| {
+                state.memory.reason != Reason::NotRunning
+            }),
+            doubts_modules: has_modules(&config)
+                && (has_untried_modules || is_offline || needs_guest_agent()),
+        };
 
         let is_checked = last.is_some_and(|last| {
             (Arc::ptr_eq(&last.config, &config) || last.config == config)
-                && last.doubts_modules == doubts_modules
+                && last.state == state
                 && last.has_untried_modules == has_untried_modules
                 && last.again.is_none_or(|again| now < again)
         });
         if !is_checked && due.len() < AT_A_TIME && config.lock.is_none() && is_free(daemon, vm) {
-            due.push((vm, doubts_modules));
+            due.push((vm, state));
             let again = None;
             checked.insert(
                 vm,
                 Checked {
                     config,
-                    doubts_modules,
+                    state,
                     has_untried_modules,
                     again,
                 },
@@ -155,15 +171,19 @@ fn find_due(daemon: &dyn Daemon, checked: &mut BTreeMap<VmId, Checked>) -> Vec<(
 }
 
 /// Reports and repairs what a check has `found`. Other parts report the files that a check cannot read.
-fn follow_up(daemon: &mut dyn Daemon, vm: VmId, doubts_modules: bool, found: Option<NextStart>) {
+fn follow_up(daemon: &mut dyn Daemon, vm: VmId, state: GuestState, found: Option<Aftermath>) {
     if found
         .as_ref()
-        .is_none_or(|found| *found != NextStart::default())
+        .is_none_or(|found| found.next_start != NextStart::default())
         && let Some(checked) = daemon.queue().next_starts.checked.get_mut(&vm)
     {
         checked.again = Some(Instant::now() + AGAIN_AFTER);
     }
-    let Some(found) = found else { return };
+    let Some(aftermath) = found.filter(|_| daemon.guests().is_here(vm)) else {
+        return;
+    };
+    let found = aftermath.next_start.clone();
+    daemon.queue().next_starts.found.insert(vm, aftermath);
     // A repair ends before the problem has lasted long enough for a report.
     let sentences = found.sentences(vm);
     daemon.set_problem(
@@ -172,11 +192,16 @@ fn follow_up(daemon: &mut dyn Daemon, vm: VmId, doubts_modules: bool, found: Opt
     );
 
     let is_paused = daemon.state().is_none_or(|state| state.pause.is_some());
-    if found.repairs.is_empty() || is_paused || daemon.queue().is_closed || !is_free(daemon, vm) {
+    if found.repairs.is_empty()
+        || !state.is_managed
+        || is_paused
+        || daemon.queue().is_closed
+        || !is_free(daemon, vm)
+    {
         return;
     }
     let executor = daemon.context().executor;
-    let work = async move { executor.repair_next_start(vm, doubts_modules).await };
+    let work = async move { executor.repair_next_start(vm, state.doubts_modules).await };
     queue::spawn_setting_options(daemon, vm, work, move |daemon, result| match result {
         Ok(repairs) => log(vm, &repairs),
         Err(why) => {

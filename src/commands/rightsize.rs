@@ -47,7 +47,13 @@ pub(crate) async fn without_daemon(
     command: Command,
 ) -> Result<SizesSet, OfflineError> {
     let failed = |problem: ApiProblem| OfflineError::Failed(problem.message);
-    let context = offline::context(layout, offline::settings_for_release(layout)?.0)?;
+    let (settings, fault) = offline::settings_for_release(layout)?;
+    let is_faulty = fault.is_some() && layout.config_file().exists();
+    if is_faulty && matches!(command, Command::Rightsize { .. }) {
+        let why = "the configuration is faulty, so exclusions and minimums are unknown: see `vm-autoscale check-config`";
+        return Err(OfflineError::Failed(why.to_owned()));
+    }
+    let context = offline::context(layout, settings)?;
     if command.is_dry_run() {
         return carry_out(&context, vm, &command).await.map_err(failed);
     }

@@ -304,6 +304,8 @@ impl Agent {
         State {
             failover: self.failover.answer.clone(),
             releases: self.activity().open_releases(|vm| self.kind_of(vm)),
+            power_cycles: self.commands.power_cycles(),
+            reduced_copies: self.commands.reduced_copies(),
             ..records.state_after(&self.process, &self.config, figures, snapshot, plan)
         }
     }

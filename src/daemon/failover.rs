@@ -238,10 +238,12 @@ impl FailoverWatch {
             ));
         }
         let (peak, config) = (peak?, guest.valid_config().ok()?);
-        let own = tick
-            .settings
-            .after_opt_in(&tick.observer.candidate(guest.id)?)
-            .ok();
+        // Without an offer, the answer suggests no command for the guest.
+        let candidate = tick.observer.candidate(guest.id)?;
+        if tick.settings.exclusion(&candidate).is_some() {
+            return None;
+        }
+        let own = tick.settings.after_opt_in(&candidate).ok();
         let own = own.filter(|_| config.has_balloon() && config.pinned_because().is_none());
         Some(GuestOffer {
             vmid: guest.id,

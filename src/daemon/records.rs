@@ -1,7 +1,8 @@
 //! Everything that the daemon records: the events, the samples and the ledger, the state, and its own figures.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -13,7 +14,7 @@ use super::figures::{self, FailureLog, TickMeter};
 use super::publish::StatePublisher;
 use vm_autoscale_cluster::View;
 use vm_autoscale_history::{self as history, Recorder};
-use vm_autoscale_host::file::{read_counters, unless_missing};
+use vm_autoscale_host::file::unless_missing;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{clock, notify_systemd};
 use vm_autoscale_model::present::{counted, detail, outdated_shared_files};
@@ -23,6 +24,7 @@ use vm_autoscale_model::{
     VmId, VmRef,
 };
 use vm_autoscale_observe::Observer;
+use vm_autoscale_pve::container::OomCounters;
 use vm_autoscale_record::{self as record, AgentState, ProblemTracker, State};
 use vm_autoscale_report::Sampler;
 
@@ -33,8 +35,7 @@ pub(super) struct Records {
     /// The samples and the ledger; `None` for a single decision or a dry run.
     pub(super) samples: Option<Recorder>,
     sampler: Sampler,
-    /// The file in which the kernel counts the OOM kills among the VMs.
-    memory_events: PathBuf,
+    layout: Layout,
     pub(super) state: StatePublisher,
     pub(super) problems: ProblemTracker,
     pub(super) ticks: TickMeter,
@@ -60,7 +61,7 @@ impl Records {
             events: EventSinks::new(layout, !writes, &failures),
             samples: None,
             sampler: Sampler::new(layout.clone()),
-            memory_events: layout.qemu_slice().join("memory.events"),
+            layout: layout.clone(),
             state: StatePublisher::new(writes.then(|| layout.state_file()), &failures),
             problems: resumed.problems,
             ticks: TickMeter::default(),
@@ -176,7 +177,7 @@ impl Records {
         &mut self,
         snapshot: &Snapshot,
         plan: &Plan,
-        settings: &Settings,
+        settings: &Arc<Settings>,
         guests: &Observer,
     ) {
         for HeldByHand { change, hold } in &plan.by_hand {
@@ -190,6 +191,7 @@ impl Records {
             self.record_event(Some(guests.vm_ref(change.vm)), kind);
         }
         self.note_host_kills(snapshot, guests);
+        self.note_container_kills(snapshot, guests);
         self.problems.note_report(self.sampler.assessed_so_far());
         for event in self.problems.events(snapshot, plan, settings) {
             self.events.dispatch_event(&event);
@@ -202,14 +204,11 @@ impl Records {
 
     /// Looks for VMs, managed or not, that the node's OOM killer has ended.
     fn note_host_kills(&mut self, snapshot: &Snapshot, guests: &Observer) {
-        let count = match unless_missing(read_counters(&self.memory_events)) {
-            Ok(Some(text)) => text
-                .lines()
-                .find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok()),
-            // The control group exists from the start of the first VM on.
-            Ok(None) => Some(0),
-            Err(_) => None,
-        };
+        // The control group exists from the start of the first VM on.
+        let counters = unless_missing(OomCounters::read(&self.layout.qemu_slice()));
+        let count = counters
+            .ok()
+            .map(|counters| counters.unwrap_or_default().kills);
         let managed = snapshot.vms.values().filter(|vm| {
             vm.owner == self.node && vm.kind() == GuestKind::Qemu && vm.power != Power::Stopped
         });
@@ -223,6 +222,28 @@ impl Records {
         let guest = |vm| guests.is_here(vm).then(|| guests.vm_ref(vm));
         self.problems
             .note_host_kills(snapshot.at, count, running, guest);
+    }
+
+    /// Looks for containers, managed or not, in which the node's OOM killer has ended a process.
+    fn note_container_kills(&mut self, snapshot: &Snapshot, guests: &Observer) {
+        let read = |group: &Path| {
+            let counters = OomCounters::read(group).ok()?;
+            Some((counters.at_limit, counters.kills))
+        };
+        let managed = snapshot.vms.values().filter(|vm| {
+            vm.owner == self.node && vm.kind() == GuestKind::Lxc && vm.power != Power::Stopped
+        });
+        let others = guests
+            .running_others()
+            .filter(|(config, _)| config.kind() == GuestKind::Lxc);
+        let running = managed.map(|vm| vm.id).chain(others.map(|(_, vm)| vm.id));
+        self.problems.note_container_kills(
+            snapshot.at,
+            read(&self.layout.container_groups()).unwrap_or_default(),
+            BTreeSet::from_iter(running).into_iter(),
+            |vm| read(&self.layout.container_group(vm)),
+            |vm| guests.vm_ref(vm),
+        );
     }
 
     /// Adds the tick to the samples and to the ledger, and notes whether they can be written.
@@ -348,7 +369,8 @@ impl Records {
             for vm in &mut state.vms {
                 let is_starved = |resource: &Resource| {
                     starved.remove(&(vm.vmid, *resource))
-                        || !samples.lasting_signs(vm.vmid, *resource).is_empty()
+                        || (samples.lasting_signs(vm.vmid, *resource).iter())
+                            .any(|sign| sign.kind.is_proof())
                 };
                 vm.starved = Resource::ALL.into_iter().filter(is_starved).collect();
             }

@@ -5,12 +5,14 @@ use std::collections::BTreeSet;
 use serde::{Serialize, Serializer};
 
 use super::{Gain, Scaling};
-use vm_autoscale_cluster::{self as cluster, Conflict, Mounted, OwnedConfig};
+use vm_autoscale_cluster::{
+    self as cluster, Aftermath, Conflict, GuestState, Mounted, OwnedConfig,
+};
 use vm_autoscale_host::NodeMemory;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    Allow, Finding, GuestAgentUse, GuestKind, NodeName, Resource, Selection, Setting, Settings,
-    Start, Subject, VmId, VmName, VmSettings,
+    Allow, EXCLUDING_TAG, Finding, GuestAgentUse, GuestKind, NodeName, Resource, Selection,
+    Setting, Settings, Start, Subject, VmId, VmName, VmSettings,
 };
 use vm_autoscale_notify as notify;
 use vm_autoscale_observe::{Inspection, inspect_for_owner};
@@ -131,7 +133,8 @@ pub(super) async fn examine(
     let text = pmxcfs::read_vm_config(layout, node, vm).ok().flatten();
     let config = text.as_deref().map(VmConfig::parse).unwrap_or_default();
     let mut findings = VmFindings::new(vm, &config);
-    let own = settings.after_opt_in(&datacenter.candidate(vm, &config));
+    let candidate = datacenter.candidate(vm, &config);
+    let own = settings.after_opt_in(&candidate);
     let own = own.unwrap_or_else(|why| {
         findings.faults.push(of_guest(why));
         &fallback
@@ -180,13 +183,27 @@ pub(super) async fn examine(
             return findings;
         }
     };
-    let gains = Gain::of(&found);
+    let mut gains = Gain::of(&found);
+    if settings.exclusion(&candidate).is_some() {
+        gains.clear();
+    }
     let needs_advice = found.advice.start == Start::NeedsRepair
         || gains.iter().any(|gain| scaling.demands(gain.resource()));
     let mut attention = warnings(&found, &scaling, needs_advice);
-    let doubts_modules = scaling.settings.guest_agent == GuestAgentUse::Online;
+    if settings.ignores_excluding_tag(&candidate) {
+        attention.push(format!(
+            "the tag {EXCLUDING_TAG} has no effect, because any user of the guest could escape its limits or its bill with it; \
+             use select.exclude, or register the tag in the options of the datacenter"
+        ));
+    }
+    let state = GuestState {
+        // The admin has asked for this guest, if it is not managed.
+        is_managed: true,
+        runs: found.running,
+        doubts_modules: scaling.settings.guest_agent == GuestAgentUse::Online,
+    };
     // The checks of the node report a record that cannot be used.
-    if let Some(Ok(mut next)) = guest.map(|guest| guest.next_start(&files, doubts_modules)) {
+    if let Ok(mut next) = Aftermath::read(&files, node, vm, state).map(|it| it.next_start) {
         // The advice has its own sentence about a VM that does not start.
         next.conflicts.retain(|it| {
             found.advice.start == Start::Starts || !matches!(it, Conflict::NoStart(_))

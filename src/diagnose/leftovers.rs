@@ -1,11 +1,12 @@
-//! VMs with sizes that an agent set, and that no agent restores: VMs that are not managed, and copies without the notes
-//! of their source.
+//! VMs with values of this program that no agent looks after: VMs that are not managed, and copies without the notes of
+//! their source.
 
 use super::guest::VmFindings;
 use super::opt_in::{profiles, tag_without_profile};
 use vm_autoscale_cluster::restore::{command, steps, steps_of_stopped};
 use vm_autoscale_cluster::{
-    CloneOrigin, Mounted, Sources, VmFacts, restore_command_from_notes, unknown_line,
+    Aftermath, CloneOrigin, GuestState, Mounted, Sources, VmFacts, restore_command_from_notes,
+    unknown_line,
 };
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{clock, pools};
@@ -49,6 +50,20 @@ pub(super) async fn add(
             runs,
         };
         let mut found = guest.compare_with_owner(&files, node, &sources, &mut notes);
+        if !is_managed && only.is_none() {
+            let state = GuestState {
+                is_managed,
+                runs,
+                doubts_modules: false,
+            };
+            // The checks of the node report a record that cannot be used.
+            let next = Aftermath::read(&files, node, vm, state)
+                .unwrap_or_default()
+                .next_start;
+            found
+                .attention
+                .extend(next.sentences(vm).into_iter().map(of_guest));
+        }
         let unknown = unknown_line(&text).map(|line| line.to_string());
         found.attention.extend(unknown.map(of_guest));
 

@@ -5,6 +5,7 @@ use serde::Serialize;
 use super::agent::check_agent;
 use super::formats::unknown_formats;
 use super::guest::{VmFindings, examine, managed_vms};
+use super::imported::imported_limits;
 use super::opt_in::{name_opt_in_hint, tag_opt_in_hint};
 use super::swap::packed_without_swap;
 use super::{failed, failure, leftovers};
@@ -81,6 +82,7 @@ impl Report {
         if only.is_none() {
             checks.extend(check_node(layout, node, &vms).await);
             attention.extend(packed_without_swap(layout, node));
+            attention.extend(imported_limits(layout, &settings));
             check_settings(layout, &settings, &datacenter, &mut checks, &mut notes);
         }
         let mut findings = Vec::new();

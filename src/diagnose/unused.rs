@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{Selection, Settings, VmId, VmPattern};
+use vm_autoscale_model::{Resource, Selection, Settings, VmId, VmPattern};
 use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs};
 
 /// A sentence about each VMID in the configuration whose guest does not exist, or has settings but is not selected.
@@ -26,7 +26,15 @@ pub(crate) fn unused_vmids(layout: &Layout, settings: &Settings) -> Vec<String> 
         let text = pmxcfs::read_vm_config(layout, &list.get(*vm)?.node, *vm).ok()??;
         let config = VmConfig::parse(&text);
         let about = datacenter.candidate(*vm, &config);
-        let is_idle = settings.select.excluded(&about).is_none()
+        // A minimum also applies to the recommended size of a guest that is not managed.
+        let has_minimum = settings.after_opt_in(&about).is_ok_and(|own| {
+            let minimum = |resource| own.minimum(resource, &config.owner_settings());
+            Resource::ALL
+                .into_iter()
+                .any(|resource| minimum(resource).is_some())
+        });
+        let is_idle = !has_minimum
+            && settings.exclusion(&about).is_none()
             && settings.selection(&about) == Selection::No;
         is_idle.then(|| {
             let kind = config.kind();

@@ -10,6 +10,10 @@ pub(crate) fn restrict_state(state: &mut State, viewer: &Viewer) {
     state
         .releases
         .retain(|release| viewer.sees_guest(release.vmid));
+    state.power_cycles.retain(|vm| viewer.sees_guest(*vm));
+    state
+        .reduced_copies
+        .retain(|copy| viewer.sees_guest(copy.vmid));
     state
         .problems
         .retain(|problem| problem.vm.is_none_or(|vm| viewer.sees_guest(vm)));
@@ -28,12 +32,23 @@ pub(crate) fn restrict_state(state: &mut State, viewer: &Viewer) {
     }
 }
 
-/// Hides the texts of an event of the node that can name a guest which `viewer` may not see.
-pub(crate) fn restrict_event(event: &mut Event, viewer: &Viewer) {
+/// Hides the texts of an event of the node that can name a guest which `viewer` may not see. Returns false if the whole
+/// event must be left out.
+///
+/// The match names every kind and every field, so that a new one does not compile until it has its place here.
+#[must_use]
+pub(crate) fn restrict_event(event: &mut Event, viewer: &Viewer) -> bool {
+    if event.vm.is_some() {
+        return true;
+    }
     match &mut event.kind {
-        _ if event.vm.is_some() => {}
-        EventKind::ConfigRejected { why } => viewer.hide(&Subject::Unknown, why),
-        EventKind::Degraded { what, why, .. } => viewer.hide(&subject_of(what), why),
+        EventKind::ConfigRejected { why: text }
+        | EventKind::ConfigLoaded { what: text }
+        | EventKind::HostLimit {
+            resource: _,
+            why: text,
+        } => viewer.hide(&Subject::Unknown, text),
+        EventKind::Degraded { what, why } => viewer.hide(&subject_of(what), why),
         EventKind::Command(record) => {
             let about = match &record.order {
                 Command::Pause { .. } | Command::Resume { .. } => Subject::Pause,
@@ -46,8 +61,28 @@ pub(crate) fn restrict_event(event: &mut Event, viewer: &Viewer) {
                 viewer.hide(&Subject::Unknown, line);
             }
         }
-        _ => {}
+        EventKind::Started {
+            version: _,
+            managed: _,
+        }
+        | EventKind::Stopped { why: _ }
+        | EventKind::Recovered {
+            what: _,
+            after: _,
+            why: _,
+        } => {}
+        // These describe guests, and the event does not say which.
+        EventKind::Weekly(_)
+        | EventKind::Changed(_)
+        | EventKind::WantsMore { .. }
+        | EventKind::ProgramKilled { .. }
+        | EventKind::BreakerOpened { .. }
+        | EventKind::BaselineStored { .. }
+        | EventKind::ByHand { .. }
+        | EventKind::Released { .. }
+        | EventKind::Deselected { .. } => return viewer.sees(&Subject::Unknown),
     }
+    true
 }
 
 /// The subject of the text of a problem of the node.
@@ -61,7 +96,38 @@ fn subject_of(problem: &Problem) -> Subject {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use vm_autoscale_model::Failures;
+    use vm_autoscale_model::{Failures, Moment, Resource};
+
+    #[test]
+    fn an_event_of_the_node_names_no_hidden_guest() {
+        let auditor = Viewer {
+            only_guests: Some([].into()),
+            ..Viewer::ROOT
+        };
+        let text = || "VM 7771 (payroll) would fit on pve3".to_owned();
+        for kind in [
+            EventKind::HostLimit {
+                resource: Resource::Memory,
+                why: text(),
+            },
+            EventKind::ConfigLoaded { what: text() },
+            EventKind::Released { what: text() },
+        ] {
+            let names_guest = |viewer: &Viewer| {
+                let mut event = Event {
+                    at: Moment::default(),
+                    node: "pve1".parse().unwrap(),
+                    vm: None,
+                    kind: kind.clone(),
+                };
+                restrict_event(&mut event, viewer) && format!("{event:?}").contains("7771")
+            };
+            assert!(
+                names_guest(&Viewer::ROOT) && !names_guest(&auditor),
+                "{kind:?}"
+            );
+        }
+    }
 
     #[test]
     fn the_failures_of_the_agent_do_not_name_hidden_vms() {

@@ -25,7 +25,7 @@ struct Source {
     vm: VmId,
     created: u64,
     baseline: Baseline,
-    /// The sizes that the VM has now, and had at each of its snapshots.
+    /// The sizes that the VM has now, and had at each of its snapshots; empty if the VM is lost.
     sizes: Vec<OwnerSettings>,
 }
 
@@ -56,11 +56,20 @@ impl Sources {
             let Ok(Some(facts)) = VmFacts::read(files, vm) else {
                 continue;
             };
-            let Ok(Some(text)) = files.read(&config_path(&facts.owner, vm)) else {
+            let text = files.read(&config_path(&facts.owner, vm)).ok().flatten();
+            let both = text.map(|text| (VmConfig::parse(&text), text));
+            let Some((config, text)) = both.filter(|(config, _)| facts.matches_config(config))
+            else {
+                // The data of a lost VM still confirm the notes of its backups.
+                sources.extend(facts.created.map(|created| Source {
+                    vm,
+                    created,
+                    baseline: facts.baseline,
+                    sizes: Vec::new(),
+                }));
                 continue;
             };
-            let config = VmConfig::parse(&text);
-            let Some(created) = config.created.filter(|_| facts.matches_config(&config)) else {
+            let Some(created) = config.created else {
                 continue;
             };
             let snapshots = VmConfig::at_snapshots(&text);
@@ -83,7 +92,9 @@ impl Sources {
         created: Option<u64>,
         is: &OwnerSettings,
     ) -> Option<CloneOrigin> {
-        let related = |source: &&Source| source.vm != vm && created == Some(source.created);
+        let related = |source: &&Source| {
+            source.vm != vm && created == Some(source.created) && !source.sizes.is_empty()
+        };
         let mut found = self.0.iter().filter(related).filter_map(|s| s.copied(is));
         // Guests from one template are all related, and only the true source may have the exact sizes.
         let best = found.clone().min_by_key(|origin| !origin.is_certain)?;
@@ -269,6 +280,11 @@ mod tests {
 
     /// VM 101 with the configuration `source`. Its owner gave it 2 vCPUs and 1 GiB.
     fn sources(source: &str) -> Sources {
+        Sources::read(&stored(source).1).unwrap()
+    }
+
+    /// The files with that VM and its shared data.
+    fn stored(source: &str) -> (tempfile::TempDir, Mounted) {
         let root = tempfile::tempdir().unwrap();
         let layout = Layout::new(root.path());
         let (node, vm): (NodeName, VmId) = ("pve1".parse().unwrap(), "101".parse().unwrap());
@@ -286,7 +302,7 @@ mod tests {
         let set = set.map(|(option, value)| (option, value.to_owned()));
         facts.baseline.record_intent(&own, &set, Moment::default());
         facts.write(&files, vm).unwrap();
-        Sources::read(&files).unwrap()
+        (root, files)
     }
 
     /// The origin of VM 200 with the configuration `copy`.
@@ -377,6 +393,27 @@ mod tests {
         assert!(!confirms(("", ""), "vcpus: 8\nballoon: 1024\n"));
         assert!(!confirms(("ctime=1795499580", "ctime=1795499581"), own));
         assert!(!confirms(("balloon: 5120", "balloon: 4096"), own));
+    }
+
+    #[test]
+    fn a_backup_gets_its_configured_size_from_the_data_of_the_vm_that_it_replaces() {
+        let (_root, files) = stored(recorded!("source"));
+        let (node, lost): (NodeName, VmId) = ("pve1".parse().unwrap(), "101".parse().unwrap());
+        let facts = VmFacts::read(&files, lost).unwrap().unwrap();
+        // A clone has the new identifiers that `qmrestore --unique` gives, too.
+        let backup = recorded!("clone");
+        let matches = |from, to| facts.matches_config(&VmConfig::parse(&backup.replace(from, to)));
+        assert!(matches("", ""));
+        assert!(!matches("ctime=1795499580", "ctime=1795499581"));
+        assert!(!matches("balloon: 5120", "balloon: 6144") && !matches("shares: 0\n", ""));
+
+        files.remove(&config_path(&node, lost)).unwrap();
+        let (sources, backup) = (Sources::read(&files).unwrap(), VmConfig::parse(backup));
+        assert!(sources.confirm("200".parse().unwrap(), &backup, &facts.baseline.own));
+        assert_eq!(
+            origin_among(&sources, recorded!("clone-with-description")),
+            None
+        );
     }
 
     #[test]

@@ -85,6 +85,9 @@ pub struct VmFacts {
     /// The `vmgenid` of the VM at the last comparison. A new value means that the VM was restored or rolled back.
     #[serde(default)]
     generation: Option<String>,
+    /// The creation time of the VM, which its backups and clones have too. Unknown if an earlier version wrote the file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) created: Option<u64>,
     /// The owner's settings for `release`, and the values that the agent set.
     pub baseline: Baseline,
     /// The last change of each resource that took effect.
@@ -115,6 +118,7 @@ impl VmFacts {
             uuid: config.uuid.clone(),
             uid: config.uid.clone(),
             generation: config.generation.clone(),
+            created: config.created,
             baseline: notes::baseline_of_copy(config, notes),
             changes: BTreeMap::new(),
             change_minutes: VecDeque::new(),
@@ -224,6 +228,19 @@ impl VmFacts {
         self.identity().can_be(config.identity())
             || (self.generation.is_some() && self.generation == config.generation)
             || (!has_uids && self.has_size_set_by_agent(config))
+            || self.is_restored_with_new_identity(config)
+    }
+
+    /// Whether `config` is a backup of the VM that was restored over it with new identifiers. It then has the same creation
+    /// time, and a `balloon` and `shares` that the agent has set.
+    fn is_restored_with_new_identity(&self, config: &VmConfig) -> bool {
+        let (is, own) = (config.owner_settings(), &self.baseline.own);
+        let was_set = |option| is.get(option) != own.get(option);
+        self.created.is_some()
+            && self.created == config.created
+            && was_set(SizeOption::Balloon)
+            && (was_set(SizeOption::Shares) || own.shares == Some(0))
+            && self.baseline.accounts_for(&is)
     }
 
     /// Whether the VM was restored from a backup or rolled back to a snapshot since the last comparison. If so, the
@@ -274,6 +291,7 @@ impl VmFacts {
         self.uuid.clone_from(&config.uuid);
         self.uid.clone_from(&config.uid);
         self.generation.clone_from(&config.generation);
+        self.created = config.created;
     }
 
     /// Whether `config` is a container that still has a size which the agent set. A container is identified by its

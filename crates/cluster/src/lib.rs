@@ -4,6 +4,7 @@
 //! minutes.
 //! This crate does not decide sizes.
 
+mod aftermath;
 mod authorization;
 mod baseline;
 mod copies;
@@ -31,6 +32,7 @@ mod unclaimed;
 mod user_settings;
 pub mod weekly;
 
+pub use aftermath::{Aftermath, GuestState};
 pub use authorization::{
     Authorization, Denied, IntentResult, adopt_requested_values, authorize, config_digest,
     read_config_text, record_intent, write_size,

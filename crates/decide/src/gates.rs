@@ -38,17 +38,12 @@ pub fn is_tight(need: &MemoryNeed) -> bool {
 }
 
 /// Whether a shortage is so severe that a growth does not wait for the cool-down.
-///
-/// Memory pressure counts only if little memory is available, because reading large files also causes pressure.
 pub(super) fn is_short(need: &MemoryNeed) -> bool {
     let margin = memory_margin(need.need).0;
-    need.out_of_memory
-        || match need.available {
-            Some(available) => {
-                available.0 < margin / 2 || (need.pressure && available.0 < margin * 2)
-            }
-            None => need.pressure,
-        }
+    let is_used_up = need
+        .available
+        .is_some_and(|available| available.0 < margin / 2);
+    need.out_of_memory || need.pressure || is_used_up
 }
 
 /// The age at which a reading is too old for a decision.

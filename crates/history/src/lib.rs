@@ -21,7 +21,7 @@ mod usage;
 pub use ledger::csv::quoted as csv_cell;
 pub use ledger::past::{PastGuest, write_past_ledger};
 pub use ledger::{BilledGuest, Customer, CustomerKey, LateStart, Ledger, Line, Money, Total};
-pub use needs::NeedSpan;
+pub use needs::{DailyPeak, NeedSpan};
 pub use node_memory::MemoryHour;
 pub use reader::{HistoryError, Reader};
 pub use recorder::{LastRead, Recorder, Sample, write_past};

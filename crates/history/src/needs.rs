@@ -22,6 +22,17 @@ pub struct NeedSpan {
     pub has: f64,
 }
 
+/// The peak of one resource on one day, in cores or MiB.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct DailyPeak {
+    /// The day, in UTC.
+    pub day: Moment,
+    /// The CPU of the busiest minute, or the largest reading of the memory.
+    pub peak: f64,
+    /// The mean allocation.
+    pub has: f64,
+}
+
 impl Reader {
     /// The spans of CPU and of memory in which the need of `vm` is known, oldest first.
     ///
@@ -51,6 +62,35 @@ impl Reader {
             };
             rows.iter().filter_map(span).collect()
         }))
+    }
+
+    /// The peaks of CPU and of memory on each day before `to`, oldest first. Memory goes back to the first sample, and CPU
+    /// as far as hours are kept: the row of a day lacks its busiest minute.
+    ///
+    /// # Errors
+    /// The guest has no samples, or the database is not readable.
+    pub fn daily_peaks(&self, vm: VmId, to: Moment) -> Result<[Vec<DailyPeak>; 2], HistoryError> {
+        let (guest, _) = self.guest(vm)?;
+        let read = |resource, query: &str| {
+            let peak = |row: &rusqlite::Row<'_>| {
+                let (t, peak, has) = <(i64, f64, f64)>::try_from(row)?;
+                Ok(DailyPeak {
+                    day: Moment::from_millis(t * 1000),
+                    peak: in_units(resource, peak),
+                    has: in_units(resource, has),
+                })
+            };
+            let mut select = self.db.prepare(query)?;
+            let peaks = select.query_map([guest, seconds(to)], peak)?;
+            peaks.collect::<rusqlite::Result<Vec<_>>>()
+        };
+        let cpu = "SELECT t / 86400 * 86400, max(cpu_busy), cpu_has / cpu_s FROM hour
+            WHERE guest = ?1 AND t < ?2 AND cpu_s > 0 GROUP BY 1 ORDER BY 1";
+        let memory = "SELECT t, mem_peak, mem_has / mem_s FROM day
+            WHERE guest = ?1 AND t < ?2 AND mem_s > 0 ORDER BY t";
+        let both =
+            read(Resource::Cpu, cpu).and_then(|cpu| Ok([cpu, read(Resource::Memory, memory)?]));
+        both.map_err(|why| self.unreadable(why))
     }
 
     /// The last maximum of the CPU and of the memory of `vm` before `now`, with the time since which the guest has it.

@@ -162,7 +162,7 @@ impl Reader {
     }
 
     /// Adds the rows of the VM `guest` to `rows`: see [`Self::rows`].
-    fn collect(
+    pub(super) fn collect(
         &self,
         guest: i64,
         level: usize,

@@ -169,8 +169,8 @@ impl Recorder {
         }
     }
 
-    /// Adds a sample that covers the last `span` to the minute of the last decision. It is for a guest that is read
-    /// once a minute, and does not enter the ledger.
+    /// Adds a sample that covers the last `span` to the minute of the last decision. It is for a guest that the
+    /// decisions do not measure, and does not enter the ledger.
     pub fn record_span(&mut self, sample: &Sample, span: Duration) {
         if self.noted.is_some() {
             let new = || (sample.guest.clone(), Sums::default());

@@ -3,14 +3,16 @@
 //! The beginning and the end of a sign are written at once, so that `report` agrees with the agent.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use rusqlite::params;
+use strum::VariantArray;
 
 use super::reader::{HistoryError, Reader};
 use super::store::{DAY, Guest, Store, StoreError, guest_id, has_table};
 use vm_autoscale_model::report::{Sign, SignKind};
-use vm_autoscale_model::{Moment, Resource, VmId};
+use vm_autoscale_model::{Mib, Moment, Resource, VmId, is_little_available};
 
 /// An older file gets this table when the agent opens it, and earlier releases ignore it. `day` counts from 1970, and
 /// the times are in milliseconds. `size` is that at `seen`, and `largest` that of the whole day, in cores or MiB.
@@ -18,7 +20,9 @@ pub(super) const TABLE: &str =
     "CREATE TABLE IF NOT EXISTS sign (guest INTEGER, day INTEGER, resource TEXT, kind TEXT,
   seen INTEGER, ends INTEGER, size REAL, largest REAL, PRIMARY KEY (guest, day, resource, kind)) WITHOUT ROWID";
 const KEPT_DAYS: i64 = 400;
-/// A sign ends if its guest is not read for this time. An unmanaged guest is read once a minute.
+/// The name under which 0.3.0 stored any rise of a paging counter, however much memory was available.
+const UNCHECKED_PRESSURE: &str = "pressure";
+/// A sign ends if its guest is not read for this time.
 const UNREAD: Duration = Duration::from_secs(150);
 /// The time after which the row of a lasting sign is written again.
 const RENEW: Duration = Duration::from_secs(55);
@@ -36,6 +40,21 @@ fn calm(kind: SignKind) -> Duration {
 }
 
 type Key = (VmId, Resource, SignKind);
+
+/// The keys of all kinds for `resource` of `vm`.
+fn keys_of(vm: VmId, resource: Resource) -> RangeInclusive<Key> {
+    let kinds = SignKind::VARIANTS;
+    (vm, resource, kinds[0])..=(vm, resource, kinds[kinds.len() - 1])
+}
+
+/// The name of `kind` in the table.
+fn stored_name(kind: SignKind) -> &'static str {
+    match kind {
+        SignKind::Pressure => "lasting_pressure",
+        other => other.into(),
+    }
+}
+
 /// The signs that are not written yet.
 pub(super) type Unwritten = BTreeMap<Key, Episode>;
 
@@ -117,9 +136,8 @@ impl Episodes {
         vm: VmId,
         resource: Resource,
     ) -> impl Iterator<Item = (SignKind, &mut Episode)> {
-        let own = self.open.range_mut((vm, resource, SignKind::OomKill)..);
-        own.take_while(move |(key, _)| (key.0, key.1) == (vm, resource))
-            .map(|(key, episode)| (key.2, episode))
+        let own = self.open.range_mut(keys_of(vm, resource));
+        own.map(|(key, episode)| (key.2, episode))
     }
 
     /// Removes the shortages that have ended at `now`. Returns them with the others whose rows are due.
@@ -141,8 +159,7 @@ impl Episodes {
 
     /// The signs of `resource` of `vm` that last.
     pub(super) fn lasting(&self, vm: VmId, resource: Resource) -> Vec<Sign> {
-        let own = self.open.range((vm, resource, SignKind::OomKill)..);
-        let own = own.take_while(|(key, _)| (key.0, key.1) == (vm, resource));
+        let own = self.open.range(keys_of(vm, resource));
         own.map(|(key, episode)| Sign {
             kind: key.2,
             last: episode.seen,
@@ -170,7 +187,7 @@ impl Store {
         for ((_, resource, kind), episode) in signs {
             let (seen, ends) = (episode.seen.as_millis(), episode.ends.as_millis());
             let guest = guest_id(&tx, &episode.guest, seen / 1000)?;
-            let (day, resource, kind) = (seen / 1000 / DAY, resource.key(), <&str>::from(*kind));
+            let (day, resource, kind) = (seen / 1000 / DAY, resource.key(), stored_name(*kind));
             tx.execute(
                 "INSERT INTO sign VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8) ON CONFLICT DO UPDATE
                     SET seen = ?5, ends = ?6, size = ?7, largest = max(largest, ?8)",
@@ -201,7 +218,7 @@ impl Store {
 
 impl Reader {
     /// The signs of CPU and of memory that `vm` showed since `from`: one for each kind and day with the largest size, and
-    /// those that last at `now`.
+    /// those that last at `now`. Pressure that 0.3.0 has stored is left out if the samples of its day show ample memory.
     ///
     /// # Errors
     /// The guest has no samples, or the database is not readable.
@@ -225,6 +242,9 @@ impl Reader {
                 let (resource, kind, seen, ends, size, largest) =
                     <(String, String, i64, i64, f64, f64)>::try_from(row)?;
                 let (last, ends) = (Moment::from_millis(seen), Moment::from_millis(ends));
+                if kind == UNCHECKED_PRESSURE && self.had_ample_memory(guest, seen / 1000, size)? {
+                    continue;
+                }
                 // A later release can know more kinds, and each of them forbids a size.
                 let kind = kind.parse().unwrap_or(SignKind::Pressure);
                 let sign = |size, lasts| Sign {
@@ -244,6 +264,17 @@ impl Reader {
             Ok(signs)
         };
         read().map_err(|why| self.unreadable(why))
+    }
+
+    /// Whether the samples show that much of `size` was available during the whole day of the second `t`.
+    fn had_ample_memory(&self, guest: i64, t: i64, size: f64) -> rusqlite::Result<bool> {
+        let (day, mut rows) = (t - t.rem_euclid(DAY), Vec::new());
+        self.collect(guest, 2, day, day + DAY, &mut rows)?;
+        let known = rows.iter().filter(|(_, row)| row.memory.seconds > 0);
+        let peak = known.map(|(_, row)| row.memory.peak.unsigned_abs()).max();
+        Ok(peak.is_some_and(|peak| {
+            !is_little_available(Mib(peak), Mib::from_f64(size).saturating_sub(Mib(peak)))
+        }))
     }
 }
 

@@ -122,7 +122,12 @@ impl Layout {
 
     /// The control group of the container `vm`, which holds its limits (pve-container: LXC.pm).
     pub fn container_group(&self, vm: VmId) -> PathBuf {
-        self.below_root("sys/fs/cgroup/lxc").join(vm.to_string())
+        self.container_groups().join(vm.to_string())
+    }
+
+    /// The control group that holds those of all containers.
+    pub fn container_groups(&self) -> PathBuf {
+        self.below_root("sys/fs/cgroup/lxc")
     }
 
     /// The file with the process ID of the VM's QEMU.

@@ -26,9 +26,9 @@ const TIER: &str = "TIER_";
 const GROUP: &str = "HORIZONTAL_SCALING_GROUP_";
 /// The maximum number of sections.
 const SECTIONS: usize = 1024;
-/// The number of profiles that the new file can have beside `default`. The set-up script of the old tool writes a tier
+/// The number of profiles that the new file can have beside `default` and `imported`. The set-up script of the old tool writes a tier
 /// for each container, so a file can have more tiers.
-const PROFILES: usize = 63;
+const PROFILES: usize = 62;
 /// The maximum length of the part of a profile's name that comes from its tier.
 const NAME: usize = 60;
 
@@ -42,11 +42,12 @@ const UNDONE: &str = "the old tool took each boost back and never went below the
 const CEILING: &str = "the old tool did not enforce this maximum";
 const DISKS: &str = "the agent does not grow disks";
 const ON_NODE: &str = "the agent runs on the node";
-const NIGHT: &str = "the agent reclaims unused resources at all hours; profiles.default.schedule can set other \
+const NIGHT: &str = "the agent reclaims unused resources at all hours; profiles.imported.schedule can set other \
     limits by time of day";
 
-/// The profile of the new file that applies to all containers.
-const FOR_ALL: &str = "profiles.default";
+/// The profile for the containers of the old file. `default` would also give their limits to each guest that opts in later.
+const IMPORTED: &str = "imported";
+const FOR_ALL: &str = "profiles.imported";
 /// The old key, the new key and the value that the old tool uses if `DEFAULT` does not set it.
 const BUILT_IN: [(&str, &str, &str); 4] = [
     ("max_cores", "cpu.max", "4"),
@@ -152,7 +153,7 @@ pub(super) fn convert(
     new_rule(converter);
     let (mut tiers, mut ignored) = (Vec::new(), Vec::new());
     // YAML does not read `null` as a name.
-    let mut profiles = BTreeSet::from(["default", "null"].map(str::to_owned));
+    let mut profiles = BTreeSet::from(["default", IMPORTED, "null"].map(str::to_owned));
     for (name, section) in root.subsections::<Words>("NAME", SECTIONS) {
         let (line, name) = (name.place.line, name.value.0.as_str());
         if is_for_all(name) {
@@ -202,11 +203,7 @@ fn members(tiers: &[Tier]) -> impl Iterator<Item = (VmId, &str)> {
 /// Adds settings for the built-in behaviour of the old tool.
 fn new_rule(converter: &mut Converter) {
     let mut always = |key: &str, text: &str, old: &str, why: &str| {
-        let value = Value::new(
-            format!("profiles.default.{key}"),
-            text,
-            (None, old.to_owned()),
-        );
+        let value = Value::new(format!("{FOR_ALL}.{key}"), text, (None, old.to_owned()));
         converter.draft.add(value.with_explanation(why));
     };
     let why = "grows above high and shrinks below low, in steps; the default policy, adaptive, grows to the need at once";
@@ -219,7 +216,7 @@ fn new_rule(converter: &mut Converter) {
     let why = "changes the option `cores`; with `auto`, only containers with a `cpulimit` get more or less CPU";
     always("cpu.method", "vcpus", "the old tool changed cores", why);
     let why = "without max_memory, a container gets at most the memory of its own configuration, which the old tool may have reduced: \
-        check it for each container before you start the agent. profiles.default.memory.max allows more";
+        check it for each container before you start the agent. profiles.imported.memory.max allows more";
     converter.lines.push(Line {
         line: None,
         result: LineResult::NewMeaning,
@@ -318,6 +315,7 @@ fn for_tier(
 fn assign_tiers(tiers: &[Tier], selected: &BTreeSet<VmId>, converter: &mut Converter) {
     let last: BTreeMap<_, _> = members(tiers).collect();
     let as_profiles = tiers.len() <= PROFILES;
+    let mut without_profile = selected.clone();
     for Tier {
         profile,
         containers,
@@ -325,6 +323,9 @@ fn assign_tiers(tiers: &[Tier], selected: &BTreeSet<VmId>, converter: &mut Conve
     {
         let key = format!("profiles.{profile}");
         let has_settings = converter.draft.has(&key);
+        if has_settings && as_profiles {
+            converter.draft.inherit(FOR_ALL, &key);
+        }
         let (mut owners, mut seen) = (Vec::new(), BTreeSet::new());
         for id in containers.iter().filter(|id| seen.insert(id.value)) {
             let unused = if !selected.contains(&id.value) {
@@ -332,10 +333,11 @@ fn assign_tiers(tiers: &[Tier], selected: &BTreeSet<VmId>, converter: &mut Conve
             } else if last.get(&id.value) != Some(&profile.as_str()) {
                 "is also in a later tier, which applies"
             } else if !has_settings {
-                "keeps the default profile: the tier has no limits or thresholds"
+                "keeps the profile imported: the tier has no limits or thresholds"
             } else if as_profiles {
                 let key = format!("vms.{}.profile", id.value);
                 converter.draft.add(Value::new(key, profile, from(id)));
+                without_profile.remove(&id.value);
                 continue;
             } else {
                 owners.push(format!("vms.{}", id.value));
@@ -347,6 +349,10 @@ fn assign_tiers(tiers: &[Tier], selected: &BTreeSet<VmId>, converter: &mut Conve
         if !as_profiles {
             converter.draft.distribute(&key, &owners);
         }
+    }
+    for id in without_profile {
+        let value = Value::new(format!("vms.{id}.profile"), IMPORTED, (None, String::new()));
+        converter.draft.add(value);
     }
 }
 
@@ -411,7 +417,7 @@ fn without_equivalent(
 /// Selects the containers by number: the old tool scaled all but the ignored ones.
 fn select(selected: &[VmId], ignored: &[Spanned<VmId>], converter: &mut Converter) {
     let why = "the old tool scaled every container of the node; this agent scales the containers of this list, and those \
-        with one of the tags";
+        with one of the tags; the tag autoscale-imported gives a later container the same settings";
     let all = || (None, "all containers of the node".to_owned());
     let tags = Value::new("select.tags", "[autoscale]", all());
     converter.draft.add(tags.new_meaning(why));

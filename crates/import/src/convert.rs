@@ -148,7 +148,7 @@ pub(super) fn memory_text(number: &Number) -> String {
 }
 
 fn limits(root: &mut Section<'_>, converter: &mut Converter) {
-    let (owner, mut converted) = ("profiles.default", BTreeSet::new());
+    let (owner, mut converted) = ("profiles.imported", BTreeSet::new());
     let mut section = root.section("scaling_limits");
     converter.limits(&mut section, OLD_LIMITS, owner, &mut converted);
     section.finish();

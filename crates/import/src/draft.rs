@@ -31,15 +31,13 @@ const ABOVE: [(&str, &[&str]); 4] = [
     (
         "profiles.imported",
         &[
-            "The rule of the old file: grow above high and shrink below low, in steps. Remove policy and cooldown to use the",
-            "default policy, which grows to the need within seconds and shrinks to the recent peak.",
+            "The limits and the rule of the old file, for its guests only. The rule grows above high and shrinks below low, in steps.",
+            "Remove policy and cooldown to use the default policy, which grows within seconds and shrinks to the recent peak.",
         ],
     ),
     (
         "profiles.imported.memory",
-        &[
-            "Percentages of the guest's memory, without page cache. The old rule counted page cache as used.",
-        ],
+        &["high and low are percentages of the guest's memory, without page cache."],
     ),
 ];
 
@@ -64,6 +62,8 @@ pub(super) struct Value {
     why: Option<String>,
     /// Whether the report shows the value.
     shown: bool,
+    /// Whether the value is a copy of one in another section.
+    is_inherited: bool,
     /// The file, if the value is a secret.
     secret: Option<SecretFile>,
 }
@@ -78,6 +78,7 @@ impl Value {
             result: LineResult::Carried,
             why: None,
             shown: true,
+            is_inherited: false,
             secret: None,
         }
     }
@@ -166,6 +167,22 @@ impl Draft {
         }
     }
 
+    /// Copies the values of the section `key` that the section `heir` lacks to it. The copies get no line in the report.
+    pub(super) fn inherit(&mut self, key: &str, heir: &str) {
+        let below = format!("{key}.");
+        let values = self
+            .values
+            .iter()
+            .filter(|value| value.key.starts_with(&below));
+        let copies = values.map(|value| Value {
+            key: value.key.replacen(key, heir, 1),
+            is_inherited: true,
+            ..value.clone()
+        });
+        let copies = Vec::from_iter(copies.filter(|copy| !self.has(&copy.key)));
+        self.values.extend(copies);
+    }
+
     /// Removes the values that `is_meant` selects, but never `mode: recommend`.
     fn take(&mut self, is_meant: impl Fn(&Value) -> bool) -> Vec<Value> {
         let goes = |value: &mut Value| is_meant(value) && !value.is_recommend();
@@ -240,7 +257,7 @@ impl Draft {
 
     /// The report lines of the values. A value whose old key is empty has no report line.
     pub(super) fn lines(&self) -> impl Iterator<Item = Line> {
-        let shown = |value: &&Value| !value.from.1.is_empty();
+        let shown = |value: &&Value| !value.from.1.is_empty() && !value.is_inherited;
         self.values.iter().filter(shown).map(Value::line)
     }
 

@@ -13,6 +13,7 @@ mod cluster;
 mod cluster_warning;
 mod command;
 mod event;
+mod exclusion;
 pub mod failover;
 mod figures;
 mod finding;
@@ -41,6 +42,7 @@ mod peak;
 mod plan;
 mod preparation;
 pub mod present;
+mod pressure;
 mod problem;
 mod program;
 mod quantity;
@@ -76,6 +78,7 @@ pub use command::{
     Actor, Command, CommandOutcome, CommandRecord, ExpectedChange, PauseScope, REASON_MAX,
 };
 pub use event::{Day, Event, EventKind, Severity, VmRef};
+pub use exclusion::{EXCLUDING_TAG, Exclusion};
 pub use figures::{
     Ages, Boundary, Failures, Figures, Slots, TICK_LIMITS, TickTimes, UnresponsiveParts,
 };
@@ -107,6 +110,7 @@ pub use plan::{
     ByHand, Change, FullNode, HeldByHand, MemoryRoom, Migration, OpenWindow, Plan, Verdict,
 };
 pub use preparation::{DeflateOnOom, GrowthRange, Prepared, TerraformLines, Undone};
+pub use pressure::{MemoryActivity, PressureGauge, is_little_available};
 pub use problem::{Problem, ProblemEnd};
 pub use program::{Argv, ProgramAnswer, ProgramQuestion, command_line};
 pub use quantity::{Cores, Mib, Percent, QuantityError, Ratio};
@@ -122,7 +126,7 @@ pub use settings::{
     Rate, ResourceSettings, Selection, Settings, Shrink, VmEntry, VmSettings,
 };
 pub use size::Size;
-pub use sizing::sufficient_size;
+pub use sizing::{is_worth_a_cut, least_after_one_cut, sufficient_size};
 pub use snapshot::{
     Balloon, ClusterView, ContainerView, CpuSample, CpuUsage, CpuView, Hold, HostView, MemoryNeed,
     MemoryView, OtherNode, Pause, Power, RunningChange, Snapshot, Unselected, VmView,

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::{Cores, GuestKind, Mib, OwnerSettings, VmSettings, Window};
+use super::{Amount, Cores, GuestKind, Mib, OwnerSettings, Resource, VmSettings, Window};
 
 /// The least memory of a guest without a configured minimum. A container has no kernel of its own.
 const fn least_memory(kind: GuestKind) -> Mib {
@@ -80,6 +80,25 @@ impl Limits {
             widest.memory_max = widest.memory_max.max(limits.memory_max);
         }
         widest
+    }
+}
+
+impl VmSettings {
+    /// The highest minimum of `resource` that is set for a guest with the configuration `owner`, also in a window of the
+    /// schedule. A built-in minimum does not count.
+    pub fn minimum(&self, resource: Resource, owner: &OwnerSettings) -> Option<Amount> {
+        let own = self.for_guest(owner);
+        let windows = own.schedule.iter().map(|window| &window.sets);
+        match resource {
+            Resource::Cpu => windows
+                .map(|sets| sets.cpu_min)
+                .fold(own.cpu.min, Ord::max)
+                .map(Amount::Cpu),
+            Resource::Memory => windows
+                .map(|sets| sets.memory_min)
+                .fold(own.memory.min, Ord::max)
+                .map(Amount::Memory),
+        }
     }
 }
 

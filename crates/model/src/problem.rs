@@ -47,7 +47,7 @@ pub enum Problem {
     ChangeBlocked(VmId, Resource),
     /// The values of the agent or of `prepare` do not fit the other options of the VM's next start.
     NextStart(VmId),
-    /// The node's OOM killer has lately ended this VM, or a process of an unknown VM.
+    /// The node's OOM killer has lately ended this VM, a process in this container, or a process of an unknown VM.
     Killed(Option<VmId>),
     /// A guest, managed or not, is starved within a month after `rightsize` has reduced it.
     Rightsized(VmId),

@@ -92,7 +92,7 @@ pub enum SizeVerdict {
     Oversized,
     /// The guest uses almost no CPU.
     Idle,
-    /// The need cannot be measured.
+    /// The need cannot be measured, or the guest is excluded.
     #[default]
     Unknown,
     /// The size suits the need.
@@ -118,6 +118,9 @@ pub struct GuestNeed {
     pub tags: Vec<String>,
     /// Whether the guest has opted in.
     pub managed: bool,
+    /// Whether `select.exclude` or the tag `no-autoscale` excludes the guest. It then gets no verdict and no advice.
+    #[serde(default)]
+    pub excluded: bool,
     /// The verdict about the whole guest.
     pub verdict: SizeVerdict,
     /// The CPU, in cores.
@@ -148,9 +151,12 @@ pub struct ResourceNeed {
     pub configured: Option<f64>,
     /// The present need.
     pub now: Option<f64>,
-    /// The need of the busiest minute.
+    /// The CPU of the busiest minute, or the highest reading of the memory.
     pub peak: Option<f64>,
-    /// The size that would do. A guest that fits keeps its present size.
+    /// The peak from before the last 30 days, if it is higher than all later ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier_peak: Option<EarlierPeak>,
+    /// The recommended size. A guest that fits keeps its present size, and a VM at least half of its memory.
     pub size: Option<f64>,
     /// The size that `rightsize` would set: `size`, if it is worth a change and the evidence suffices.
     #[serde(default)]
@@ -158,10 +164,20 @@ pub struct ResourceNeed {
     /// The reason why `advised` is null, unless the guest simply fits, is stopped or cannot be measured.
     #[serde(default)]
     pub no_advice: Option<NoAdvice>,
-    /// The peak with headroom, and no less than the signs allow, even if a change to it is not worth while.
+    /// The peak with headroom, and no less than the signs and the minimum allow, even if a change to it is not worth while.
     #[serde(default)]
     pub least: Option<f64>,
-    /// The maximum that lets a starved or nearly full guest grow; null if its present maximum would do.
+    /// The minimum in the settings of the guest, if it is above the peak with headroom.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub minimum: Option<f64>,
+    /// The OOM kills that the kernel has counted since the start of the guest, if `signs` has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unseen_kills: Option<u64>,
+    /// Whether the guest needs more, and no preparation would let the agent add it while the guest runs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cannot_grow: bool,
+    /// The maximum that lets a starved or nearly full guest grow; null if its present maximum is enough, or no
+    /// maximum helps.
     #[serde(default)]
     pub grow_to: Option<f64>,
     /// The signs of shortage of the last 30 days, the gravest first. Each kind appears once, with its largest size unless
@@ -188,6 +204,15 @@ pub struct ResourceNeed {
     pub from: Option<Moment>,
     /// The peaks of equal spans, from `from` to the time of the report.
     pub chart: Vec<Option<f64>>,
+}
+
+/// A peak from before the last 30 days. It forbids a cut, and asks for no larger size.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct EarlierPeak {
+    /// The day of the peak.
+    pub at: Moment,
+    /// The size that is enough without this peak and all others of that age, in cores or MiB.
+    pub size_without: f64,
 }
 
 /// The source of a peak.
@@ -295,6 +320,14 @@ impl GuestNeed {
         match resource {
             Resource::Cpu => &self.cpu,
             Resource::Memory => &self.memory,
+        }
+    }
+
+    /// The verdict as one word; `excluded` for an excluded guest that runs.
+    pub fn verdict_word(&self) -> String {
+        match self.excluded && self.verdict == SizeVerdict::Unknown {
+            true => "excluded".to_owned(),
+            false => self.verdict.to_string(),
         }
     }
 

@@ -15,7 +15,7 @@ pub struct Select {
     pub trust_tags: TrustTags,
     /// Guests that are managed without such a tag.
     pub vms: Vec<VmPattern>,
-    /// Guests that are never managed.
+    /// Guests that neither the agent nor a command changes.
     pub exclude: Vec<VmPattern>,
 }
 
@@ -138,7 +138,8 @@ impl fmt::Display for VmPattern {
 }
 
 impl Select {
-    /// The entry of `exclude` that applies to `vm`. Every tag counts here, because anyone may exclude a guest.
+    /// The entry of `exclude` that applies to `vm`. Every tag counts here, because the admin has named it.
+    /// [`crate::Settings::exclusion`] also knows the built-in tag.
     pub fn excluded(&self, vm: &Candidate<'_>) -> Option<&VmPattern> {
         self.exclude.iter().find(|entry| entry.matches(vm))
     }

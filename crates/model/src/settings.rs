@@ -78,7 +78,7 @@ pub struct VmEntry {
 /// Whether a guest is managed.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Selection<'a> {
-    /// The guest did not opt in.
+    /// The guest did not opt in, or is excluded.
     No,
     /// The guest is managed with these settings.
     Managed(&'a VmSettings),
@@ -329,9 +329,14 @@ impl Settings {
     ///
     /// A tag can only opt in and select a profile that the admin has written.
     pub fn selection(&self, vm: &Candidate<'_>) -> Selection<'_> {
-        if self.select.excluded(vm).is_some() {
-            return Selection::No;
+        match self.exclusion(vm) {
+            Some(_) => Selection::No,
+            None => self.opt_in(vm),
         }
+    }
+
+    /// The selection of `vm` if nothing excluded it.
+    pub(crate) fn opt_in(&self, vm: &Candidate<'_>) -> Selection<'_> {
         let tagged = self.tagged_profile(vm);
         if tagged.is_none() && self.select.listed(vm).is_none() {
             return Selection::No;

@@ -3,7 +3,7 @@
 //! A fixed size cannot follow a rise, so its headroom is larger than that of a policy. The values were chosen on public
 //! traces; docs/figures.md has the results.
 
-use super::{Amount, Cores, GuestKind, Mib, Percent};
+use super::{Amount, Cores, GuestKind, Mib, Percent, Resource};
 
 /// The headroom of CPU. Its peaks vary much more than those of memory, and an idle vCPU costs the node nothing.
 const CPU_HEADROOM: Percent = Percent::whole(100);
@@ -39,6 +39,21 @@ pub fn sufficient_size(kind: GuestKind, peak: Amount) -> Amount {
     }
 }
 
+/// The least memory that one cut leaves to a VM of this `size`. Java, Node.js and databases size themselves by the total
+/// memory, and no reading shows how little of it they can take.
+pub fn least_after_one_cut(size: Mib) -> Mib {
+    Mib(size.0.div_ceil(2))
+}
+
+/// Whether a cut of `resource` from `size` to `smaller` is worth a change. Both are in cores or MiB.
+pub fn is_worth_a_cut(resource: Resource, size: f64, smaller: f64) -> bool {
+    let (share, least) = match resource {
+        Resource::Cpu => (0.5, 2.0),
+        Resource::Memory => (0.25, 1024.0),
+    };
+    size - smaller >= (size * share).max(least)
+}
+
 /// The smallest size from `mib` on at which a memory module ends. A VM with memory hotplug accepts no other size.
 fn in_whole_modules(mib: u64) -> u64 {
     let (mut start, mut module) = (VM_LEAST.0, VM_STEP.0);
@@ -58,7 +73,6 @@ fn round_up(value: u64, step: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Resource;
 
     #[test]
     fn cpu_is_twice_the_peak_in_whole_cores() {

@@ -349,7 +349,7 @@ pub struct MemoryView {
     /// The need of the guest.
     pub need: Reading<MemoryNeed>,
     /// A counter of the programs that the kernel has killed because the guest's memory was short; `None` if it is
-    /// unknown. Only its increase has a meaning.
+    /// unknown. It includes the kills from before the agent's start.
     pub killed: Option<u64>,
 }
 
@@ -394,7 +394,8 @@ pub struct MemoryNeed {
     pub includes_cache: bool,
     /// The available memory, if the guest reports it.
     pub available: Option<Mib>,
-    /// Swapping, major faults or delayed allocations since the previous statistics. The guest must not shrink then.
+    /// Whether the guest is under memory pressure, as [`crate::PressureGauge`] defines it, or has just lost a process. The guest
+    /// must not shrink then.
     pub pressure: bool,
     /// Whether the guest's kernel killed a program because of a memory shortage since the previous statistics.
     pub out_of_memory: bool,

@@ -13,7 +13,8 @@ use vm_autoscale_host::{CpuTimes, NodeMemory};
 use vm_autoscale_levers::lever_states;
 use vm_autoscale_model::{
     Capabilities, Capability, CapabilityCause, ContainerView, Cores, CpuUsage, HostView,
-    MemoryNeed, Mib, Moment, NodeName, Power, Reading, Source, VmId, VmView,
+    MemoryActivity, MemoryNeed, Mib, Moment, NodeName, Power, PressureGauge, Reading, Source, VmId,
+    VmView,
 };
 use vm_autoscale_pve::container::{ContainerMemory, ContainerRunState, USED_CACHE, is_cgroup_v1};
 use vm_autoscale_pve::{ContainerCgroup, PressureAlarm, VmConfig, container_capabilities};
@@ -23,8 +24,6 @@ use super::inspect::ContainerReadings;
 use super::meter::CpuMeter;
 use super::other_guests::growth_room;
 
-/// The container is short of memory if its processes wait for memory for more than this share of the time.
-const STALLED_SHARE: f64 = 0.05;
 /// The shortest time between two readings from which a share of the time is computed.
 const SHORTEST: Duration = Duration::from_millis(200);
 
@@ -89,6 +88,7 @@ pub(super) struct WatchedContainer {
     memory: Option<(Duration, ContainerMemory)>,
     /// The signs of shortage between the last two readings.
     signs: ContainerShortageSigns,
+    gauge: PressureGauge,
     last_signs: LastSigns,
     /// The time of the last reading, and the total time in which any process had waited for a CPU until then.
     stalled: Option<(Duration, Duration)>,
@@ -104,26 +104,40 @@ pub(super) struct WatchedContainer {
 /// The signs of shortage between two readings of the memory counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct ContainerShortageSigns {
-    /// Whether processes were killed, waited for memory, or read back file pages that the kernel had just dropped.
+    /// Whether a process was killed, or the container is under memory pressure.
     pub(super) short: bool,
-    /// Whether the kernel reclaimed memory at a limit. This is normal for a container that reads many files.
+    /// Whether the kernel reclaimed memory at a limit, or dropped files were read again. This is normal for a container that reads many files.
     at_limit: bool,
     /// Whether the kernel killed a process at the limit.
     pub(super) out_of_memory: bool,
 }
 
 impl ContainerShortageSigns {
-    pub(super) fn between(before: &ContainerMemory, now: &ContainerMemory, span: Duration) -> Self {
+    /// `gauge` has the earlier intervals of the container.
+    pub(super) fn between(
+        before: &ContainerMemory,
+        now: &ContainerMemory,
+        span: Duration,
+        gauge: &mut PressureGauge,
+    ) -> Self {
         if !now.was_full(before) {
+            *gauge = PressureGauge::default();
             return Self::default();
         }
-        let stalled = now.stalled.saturating_sub(before.stalled).as_secs_f64();
+        let refaults = now.refaults.saturating_sub(before.refaults);
+        let pressure = gauge.add(MemoryActivity {
+            span,
+            pages: refaults,
+            stalled: Some(now.stalled.saturating_sub(before.stalled)),
+            need: now.occupied(),
+            available: Mib::from_bytes(now.limit).saturating_sub(now.occupied()),
+        });
         let out_of_memory = now.out_of_memory > before.out_of_memory;
         Self {
-            short: out_of_memory
-                || now.refaults.saturating_sub(before.refaults) > USED_CACHE
-                || stalled > STALLED_SHARE * span.as_secs_f64(),
-            at_limit: now.reached_limit(before) || now.stalled > before.stalled,
+            short: out_of_memory || pressure,
+            at_limit: now.reached_limit(before)
+                || now.stalled > before.stalled
+                || refaults > USED_CACHE,
             out_of_memory,
         }
     }
@@ -175,7 +189,7 @@ impl WatchedContainer {
             (self.memory, self.signs) = (Some((at, memory)), ContainerShortageSigns::default());
         } else if span >= SHORTEST {
             self.memory = Some((at, memory));
-            self.signs = ContainerShortageSigns::between(&before, &memory, span);
+            self.signs = ContainerShortageSigns::between(&before, &memory, span, &mut self.gauge);
             let last = &mut self.last_signs;
             last.short = self.signs.short.then_some(at).or(last.short);
             last.out_of_memory = self
@@ -381,6 +395,7 @@ pub(super) fn read_once(layout: &Layout, vm: VmId, config: &VmConfig) -> Contain
         power,
         can,
         need: need.map_err(|error| error.to_string()),
+        most_used: group.memory_peak(),
         limit: limit.map_err(|error| error.to_string()),
     }
 }

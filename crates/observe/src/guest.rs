@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use vm_autoscale_model::{CapabilityCause, MemoryNeed, Mib, Moment, Reading, Source};
+use vm_autoscale_model::{
+    CapabilityCause, MemoryActivity, MemoryNeed, Mib, Moment, PressureGauge, Reading, Source,
+};
 use vm_autoscale_pve::VmConfig;
 use vm_autoscale_pve::qmp::{GuestStats, MemorySize};
 
@@ -10,12 +12,8 @@ use vm_autoscale_pve::qmp::{GuestStats, MemorySize};
 const STALE: Duration = Duration::from_secs(10);
 /// The smallest memory module in Proxmox VE (qemu-server: Memory.pm: foreach_dimm).
 const LEAST_MODULE: Mib = Mib(512);
-/// The amount of swapping between two statistics that counts as shortage.
-const SWAPPED_BYTES: u64 = 4 << 20;
-/// The number of major faults per second that counts as shortage. Starting a program causes fewer.
-const MAJOR_FAULTS_PER_S: f64 = 200.0;
-/// The amount reclaimed by programs that counts as shortage. Reading many files causes less.
-const RECLAIMED_BYTES: u64 = 32 << 20;
+/// The size of a page, in bytes.
+const PAGE: u64 = 4096;
 /// The time by which statistics of Windows can be older than their stamp: one poll, and the time to collect them. The
 /// service collects the next statistics as soon as QEMU has taken the last ones (virtio-win: Balloon/app/device.cpp:
 /// WriteLoop).
@@ -67,6 +65,7 @@ pub(super) struct StatsTracker {
     system: GuestSystem,
     last: Option<(Moment, GuestStats)>,
     signs: VmShortageSigns,
+    gauge: PressureGauge,
     /// Whether an allocation stalled between the last two statistics.
     has_stalled: bool,
     /// See [`Self::kills`].
@@ -125,7 +124,7 @@ pub(super) type GivenMemory = (Mib, Option<MemorySize>);
 /// The signs of shortage between two statistics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct VmShortageSigns {
-    /// Whether programs waited for memory, or the guest swapped.
+    /// Whether the guest is under memory pressure.
     pub(super) pressure: bool,
     /// Whether the kernel killed a program because the whole guest had no memory left.
     pub(super) out_of_memory: bool,
@@ -242,29 +241,30 @@ impl StatsTracker {
         (plugged == memory.plugged).then_some(offline)
     }
 
-    /// The number of programs that were killed since the first statistics because the whole guest had no memory left;
+    /// The number of programs that were killed since the boot because the whole guest had no memory left;
     /// `None` if the guest does not count its kills.
     pub(super) fn kills(&self) -> Option<u64> {
         let (_, stats) = self.last.as_ref()?;
         stats.oom_kills.map(|_| self.kills)
     }
 
-    /// The signs of shortage between the previous statistics and these.
+    /// The signs of shortage between the previous statistics and these, of a guest that `has` this much memory.
     ///
     /// If the statistics have not changed, the result stays the same.
-    pub(super) fn signs(&mut self, at: Moment, stats: &GuestStats) -> VmShortageSigns {
+    pub(super) fn signs(&mut self, at: Moment, stats: &GuestStats, has: Mib) -> VmShortageSigns {
         if self.last.as_ref().is_some_and(|(then, _)| *then == at) {
             return self.signs;
         }
         let Some((then, before)) = self.last.replace((at, stats.clone())) else {
+            // A guest without any stall has lost programs only at the limits of its own control groups.
+            let kills = stats.oom_kills.filter(|_| stats.alloc_stalls != Some(0));
+            self.kills = kills.unwrap_or(0);
             return self.signs;
         };
-        let seconds = at.since(then).as_secs_f64();
         let rise = |now: Option<u64>, before: Option<u64>| match (now, before) {
             (Some(now), Some(before)) => now.saturating_sub(before),
             _ => 0,
         };
-        let faults = rise(stats.major_faults, before.major_faults) as f64;
 
         // Linux also counts kills at the limit of a control group in the guest (mm/oom_kill.c: __oom_kill_process), where
         // more memory does not help. Only a shortage of the whole guest stalls allocations before the kill (mm/vmscan.c:
@@ -276,18 +276,24 @@ impl StatsTracker {
             false => 0,
         };
         self.kills = self.kills.saturating_add(kills);
-        let swaps = match self.system {
+        let swapped = match self.system {
             GuestSystem::Linux | GuestSystem::DeflatingLinux => {
-                rise(stats.swap_in, before.swap_in) > SWAPPED_BYTES
-                    || (seconds > 0.0 && faults / seconds > MAJOR_FAULTS_PER_S)
+                (rise(stats.swap_in, before.swap_in) / PAGE)
+                    .max(rise(stats.major_faults, before.major_faults))
             }
-            GuestSystem::Windows => rise(stats.swap_out, before.swap_out) > SWAPPED_BYTES,
+            GuestSystem::Windows => rise(stats.swap_out, before.swap_out) / PAGE,
         };
+        let available = stats.available.unwrap_or(has);
+        let pressure = self.gauge.add(MemoryActivity {
+            span: at.since(then),
+            pages: swapped.max(rise(stats.direct_reclaims, before.direct_reclaims) / PAGE),
+            stalled: None,
+            need: has.saturating_sub(available),
+            available,
+        });
         self.signs = VmShortageSigns {
             out_of_memory: kills > 0,
-            pressure: has_stalled
-                || rise(stats.direct_reclaims, before.direct_reclaims) > RECLAIMED_BYTES
-                || swaps,
+            pressure,
         };
         self.signs
     }
@@ -325,7 +331,7 @@ pub(super) fn need(
     let Some(available) = stats.available else {
         return system.silence("the guest does not report its available memory");
     };
-    let signs = tracker.signs(at, stats);
+    let signs = tracker.signs(at, stats, given.0);
     let (need, available) = match tracker.need(given, at, now, stats, available) {
         Ok(sizes) => sizes,
         Err(why) => return Reading::unknown(why),

@@ -127,6 +127,8 @@ pub struct ContainerReadings {
     pub can: Capabilities,
     /// The memory that it needs; `None` if it does not run. An error says why this is unknown.
     pub need: Result<Option<Mib>, String>,
+    /// The most memory that it has used since its start, with page cache; `None` if it does not run.
+    pub most_used: Option<Mib>,
     /// Its memory limit in the kernel, if it has one.
     pub limit: Result<Option<Mib>, String>,
 }

@@ -391,7 +391,7 @@ impl Observer {
             let candidate = self.datacenter.candidate(vm, config.unwrap_or(&nothing));
             let can_have_opted_in = config.is_none()
                 && listed.owner == self.node
-                && settings.select.excluded(&candidate).is_none();
+                && settings.exclusion(&candidate).is_none();
             can_have_opted_in || settings.selection(&candidate) != Selection::No
         };
         self.listed

@@ -15,8 +15,8 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{clock, pools};
 use vm_autoscale_model::report::{SignKind, is_full};
 use vm_autoscale_model::{
-    CapabilityCause, Cores, GuestKind, MemoryNeed, Mib, NodeName, Power, Reading, Resource, VmId,
-    VmView,
+    CapabilityCause, Cores, GuestKind, MemoryNeed, Mib, NodeName, Power, PressureGauge, Reading,
+    Resource, VmId, VmView,
 };
 use vm_autoscale_pve::container::ContainerMemory;
 use vm_autoscale_pve::{Cgroup, ContainerCgroup, QemuProcess, VmConfig, pmxcfs, qmp};
@@ -78,7 +78,11 @@ pub struct GuestReading {
     pub memory_need: Result<Mib, String>,
     /// The memory of the node that the guest occupies, without huge pages.
     pub occupied: Option<Mib>,
-    /// Whether the guest swapped or waited for memory during `span`.
+    /// The most memory that a container has used since its start, with page cache.
+    pub most_used: Option<Mib>,
+    /// The OOM kills for lack of the guest's own memory that the kernel has counted since the start of the guest.
+    pub kills: u64,
+    /// Whether the guest was under memory pressure during `span`.
     pub pressure: bool,
     /// Whether the OOM killer ended a program of the guest during `span`.
     pub out_of_memory: bool,
@@ -106,6 +110,8 @@ impl GuestReading {
                 _ => "the guest does not run".to_owned(),
             }),
             occupied: None,
+            most_used: None,
+            kills: 0,
             pressure: false,
             out_of_memory: false,
             cache_misses: None,
@@ -128,6 +134,7 @@ impl GuestReading {
                 Reading::Unknown(why) => Err(why.clone()),
             },
             occupied: view.memory.resident.get(),
+            kills: view.memory.killed.unwrap_or(0),
             ..configured
         }
     }
@@ -167,6 +174,7 @@ struct Counters {
     statistics: StatsTracker,
     cache_misses: CacheMisses,
     container: Option<ContainerMemory>,
+    gauge: PressureGauge,
 }
 
 impl Survey {
@@ -225,7 +233,9 @@ async fn read_guest(
         reading.cpu_need = used.map(|used| Cores::from_f64(used.div_duration_f64(reading.span)));
         (counters.statistics, counters.cache_misses) = (before.statistics, before.cache_misses);
         if let Some((then, now)) = before.container.zip(counters.container) {
-            let signs = ContainerShortageSigns::between(&then, &now, reading.span);
+            counters.gauge = before.gauge;
+            let signs =
+                ContainerShortageSigns::between(&then, &now, reading.span, &mut counters.gauge);
             (reading.pressure, reading.out_of_memory) = (signs.short, signs.out_of_memory);
         }
     }
@@ -264,6 +274,8 @@ fn read_kernel(layout: &Layout, guest: LocalGuest) -> Result<(GuestReading, Coun
                 .or_else(|| group.cpus().ok().map(Cores::whole));
             reading.occupied = memory.as_ref().ok().map(|memory| memory.occupied());
             container = memory.as_ref().ok().copied();
+            reading.most_used = group.memory_peak();
+            reading.kills = container.map_or(0, |memory| memory.out_of_memory);
             reading.memory_need = memory.map(|memory| memory.need());
             (group.common, None)
         }
@@ -274,8 +286,9 @@ fn read_kernel(layout: &Layout, guest: LocalGuest) -> Result<(GuestReading, Coun
         at: Instant::now(),
         pid: process.as_ref().map(QemuProcess::pid),
         statistics: StatsTracker::new(GuestSystem::of(&config, deflates)),
-        cache_misses: CacheMisses::default(),
+        cache_misses: CacheMisses::slow(),
         container,
+        gauge: PressureGauge::default(),
     };
     Ok((reading, counters))
 }
@@ -317,6 +330,7 @@ async fn read_monitor(
     ) {
         Reading::Known { value, .. } => {
             (reading.pressure, reading.out_of_memory) = (value.pressure, value.out_of_memory);
+            reading.kills = counters.statistics.kills().unwrap_or(0);
             Ok(value.need)
         }
         Reading::Unknown(why) => Err(why),

@@ -74,6 +74,12 @@ impl<F> Inputs<'_, F> {
     pub(crate) fn candidate(&self) -> Result<Candidate<'_>, Refusal> {
         Ok(known(&self.datacenter)?.candidate(self.guest.vm, &self.guest.config))
     }
+
+    /// The reason why no command but an undo may change the guest, if it is excluded.
+    pub(crate) fn exclusion(&self) -> Result<Option<String>, Refusal> {
+        let why = self.settings.exclusion(&self.candidate()?);
+        Ok(why.map(|why| format!("it is excluded: {why}")))
+    }
 }
 
 fn known<T>(reading: &Result<T, String>) -> Result<&T, Refusal> {

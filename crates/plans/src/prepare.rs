@@ -45,6 +45,15 @@ pub struct Prepare {
 impl GuestCommand for Prepare {
     fn plan(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
         let guest = inputs.guest;
+        if self.stage != Stage::ReadBack
+            && let Some(why) = inputs.exclusion()?
+        {
+            let kind = guest.config.kind();
+            return Err(Refusal::Conflict(format!(
+                "{kind} {} is not prepared, because {why}",
+                guest.vm
+            )));
+        }
         match self.stage {
             Stage::Repair => {
                 self.stage = Stage::Change;

@@ -9,7 +9,7 @@ use vm_autoscale_cluster::{
 use vm_autoscale_model::report::Resized;
 use vm_autoscale_model::{
     Amount, CapabilityCause, CpuMethod, GuestKind, LeftOut, Lever, MemoryMethod, Mib, OutcomeCause,
-    Resource, Selection, Setting, SizesSet, VmId,
+    Resource, Selection, Setting, SizesSet, VmId, least_after_one_cut,
 };
 
 use crate::{FileEdit, GuestCommand, Inputs, Plan, RecordChange, Refusal, Step};
@@ -18,6 +18,10 @@ use crate::{FileEdit, GuestCommand, Inputs, Plan, RecordChange, Refusal, Step};
 const MOVING: [&str; 4] = ["migrate", "relocate", "fence", "recovery"];
 /// The largest part of a smaller size that the guest may need at the time of the command.
 const MOST_NEEDED: f64 = 0.9;
+
+/// The warning about each cut of a container's memory.
+const LOWER_LIMIT: &str = "a lower limit frees no memory on the node; it can end a rare job, slow down a database, or leave Java and \
+    Node.js too small a heap";
 
 /// The plans for one resource, in their order.
 #[derive(Debug, Clone, Copy)]
@@ -43,9 +47,14 @@ impl GuestCommand for Rightsize {
             return Ok(Plan::last([]));
         };
         let guest = inputs.guest;
-        let mut plan = match self.stage {
+        let exclusion = match (order, self.stage) {
+            (Resize::To(_), Stage::Repair | Stage::Change) => inputs.exclusion()?,
+            _ => None,
+        };
+        let mut plan = match (self.stage, exclusion) {
+            (_, Some(why)) => self.leave_out(order.resource(), why),
             // The agent can have replaced a pending value a moment ago.
-            Stage::Repair
+            (Stage::Repair, None)
                 if !self.is_preview
                     && !guest.next_start(inputs.files, false)?.repairs.is_empty()
                     && busy(inputs)?.is_none() =>
@@ -55,8 +64,8 @@ impl GuestCommand for Rightsize {
                     doubts_modules: false,
                 }])
             }
-            Stage::Repair | Stage::Change => self.change(inputs, order)?,
-            Stage::ReadBack { from, to } => {
+            (Stage::Repair | Stage::Change, None) => self.change(inputs, order)?,
+            (Stage::ReadBack { from, to }, None) => {
                 let [running, next] = guest.sizes(order.resource());
                 if next != Some(to) {
                     return Err(OutcomeCause::ConfigChanged.to_string().into());
@@ -142,6 +151,10 @@ impl Rightsize {
         let obstacle = container_obstacle(inputs, &change, is_undo)?
             .or_else(|| too_small(guest, &change, need?, is_undo))
             .or_else(|| outside_limits(guest.vm, change.to, limits).filter(|_| !is_undo));
+        let obstacle = match obstacle {
+            None if !is_undo => too_deep_a_cut(inputs, &change)?,
+            obstacle => obstacle,
+        };
         if let Some(why) = obstacle {
             return Ok(self.leave_out(resource, why));
         }
@@ -163,6 +176,13 @@ impl Rightsize {
             ));
         }
         let busy = busy(inputs)?;
+        if guest.config.kind() == GuestKind::Lxc
+            && resource == Resource::Memory
+            && to.value() < from.value()
+            && !is_undo
+        {
+            self.set.warnings.push(LOWER_LIMIT.to_owned());
+        }
         if self.is_preview {
             let warning = busy.map(|why| format!("the command fails while {why}"));
             let warning = warning.filter(|warning| !self.set.warnings.contains(warning));
@@ -284,6 +304,45 @@ fn too_small(guest: &OwnedConfig, change: &ResizePlan, need: Mib, is_undo: bool)
         false => size.as_f64() < change.from.value() && need.as_f64() > size.as_f64() * MOST_NEEDED,
     };
     is_too_small.then(|| format!("it needs {need} now, so {size} would be too little"))
+}
+
+/// The reason why `change` takes too much: it goes below the guest's minimum, below half of the memory that a VM has now, or
+/// below what a container has used.
+fn too_deep_a_cut(
+    inputs: &Inputs<'_, impl SharedFiles>,
+    change: &ResizePlan,
+) -> Result<Option<String>, Refusal> {
+    let (guest, to, resource) = (inputs.guest, change.to, change.to.resource());
+    let [active, _] = guest.sizes(resource);
+    let from = active.unwrap_or(change.from);
+    if to.value() >= from.value() {
+        return Ok(None);
+    }
+    let own = guest.with_limits(
+        inputs.files,
+        inputs.settings.after_opt_in(&inputs.candidate()?)?,
+    )?;
+    let minimum = own.minimum(
+        resource,
+        &guest.owner.before(guest.rightsized(inputs.files)?),
+    );
+    if let Some(minimum) = minimum.filter(|minimum| to.value() < minimum.value()) {
+        return Ok(Some(format!(
+            "{to} is below its {}.min of {minimum}",
+            resource.key()
+        )));
+    }
+    let (Amount::Memory(from), Amount::Memory(to)) = (from, to) else {
+        return Ok(None);
+    };
+    Ok(match guest.config.kind() {
+        GuestKind::Qemu => Some(least_after_one_cut(from))
+            .filter(|least| to < *least)
+            .map(|least| format!("one cut takes at most half of a VM's memory, so it keeps at least {least}")),
+        GuestKind::Lxc => (inputs.container()?.most_used)
+            .filter(|most| to < *most)
+            .map(|most| format!("with its page cache, it has used {most} since its start, which is more than {to}")),
+    })
 }
 
 /// The reason why the agent would not leave `vm` at the size `to`.

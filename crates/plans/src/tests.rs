@@ -3,6 +3,8 @@
 #[path = "../../../tests/models/files_in_memory.rs"]
 mod files;
 
+mod floors;
+
 use files::Files;
 use vm_autoscale_cluster::{OwnedConfig, Resize, authorize, config_path, record_intent};
 use vm_autoscale_model::{
@@ -30,6 +32,7 @@ fn vm() -> VmId {
 struct Node {
     files: Files,
     readings: CommandReadings,
+    settings: Settings,
 }
 
 impl Node {
@@ -46,7 +49,11 @@ impl Node {
             vm: Some(Ok(running)),
             ..CommandReadings::default()
         };
-        Self { files, readings }
+        Self {
+            files,
+            readings,
+            settings: Settings::default(),
+        }
     }
 
     /// A VM with `config` whose balloon the agent has set to 2 GiB.
@@ -92,7 +99,7 @@ impl Node {
         let plan = command.plan(&Inputs {
             files: &self.files,
             guest: &self.guest(),
-            settings: &Settings::default(),
+            settings: &self.settings,
             datacenter: Ok(Datacenter::default()),
             places: Ok(StartNodes {
                 here,
@@ -246,11 +253,11 @@ fn a_smaller_size_needs_no_account() {
 
 #[test]
 fn an_undo_for_which_the_node_lacks_memory_waits_for_the_power_cycle() {
-    for (free, is_pending) in [(6144.0, false), (6000.0, true)] {
+    for (free, is_pending) in [(4096.0, false), (4000.0, true)] {
         let node = Node::with(&PREPARED.replace("2048", "8192"));
-        node.rightsize(to_gib(2), false);
+        node.rightsize(to_gib(4), false);
         // The power cycle.
-        node.set("balloon", "2048");
+        node.set("balloon", "4096");
         let node = node.free(free);
         let (set, commits) = node.rightsize(Resize::Undo(Resource::Memory), false);
         assert_eq!(set.memory.map(|change| change.staged), Some(is_pending));

@@ -482,7 +482,7 @@ fn vcpu_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> Step {
             }
         };
     }
-    if !config.is_x86() {
+    if !config.is_x86(places.here.limits) {
         return Err(CapabilityCause::VcpusNeedX86.to_string());
     }
     let Some(cpus) = places.cpus() else {

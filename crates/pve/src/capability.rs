@@ -73,7 +73,7 @@ pub fn capabilities(
 }
 
 fn vcpus(config: &VmConfig, running: &Running<'_>, wish: TargetSize) -> Capability {
-    if !config.is_x86() {
+    if !config.is_x86(running.module_limits) {
         return Capability::blocked_by(CapabilityCause::VcpusNeedX86);
     }
     if !config.hotplug.contains(&Hotplug::Cpu) {
@@ -166,7 +166,7 @@ fn dimm(
     if config.has_custom_numa() {
         return no(CapabilityCause::CustomNuma);
     }
-    if !config.is_x86() {
+    if !config.is_x86(running.module_limits) {
         return no(CapabilityCause::ModulesNeedX86);
     }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::cgroup::{Cgroup, missing_content, value_of};
 use super::config_file::cpu_count;
 use vm_autoscale_host::ReadError;
-use vm_autoscale_host::file::read_text;
+use vm_autoscale_host::file::{read_counters, read_text};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{Mib, VmId};
 
@@ -56,7 +56,7 @@ pub struct ContainerMemory {
     pub kept: u64,
     /// The swapped-out memory.
     pub swapped: u64,
-    /// The number of pages that were reclaimed and read again soon after.
+    /// The number of pages that were reclaimed and read again, however long afterwards.
     pub refaults: u64,
     /// The number of times that the soft limit was reached.
     pub high: u64,
@@ -68,6 +68,31 @@ pub struct ContainerMemory {
     pub stalled: Duration,
     /// The lower one of the soft and the hard limit; the largest number if there is none.
     pub limit: u64,
+}
+
+/// The OOM counters of a control group and of all groups below it (`memory.events`).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct OomCounters {
+    /// The number of times that one of these groups ran out of memory at its own limit.
+    pub at_limit: u64,
+    /// The number of processes that any OOM killer has ended, also that of the node.
+    pub kills: u64,
+}
+
+impl OomCounters {
+    /// Reads the counters of the control group in `directory`.
+    ///
+    /// # Errors
+    /// When the file cannot be read or parsed.
+    pub fn read(directory: &Path) -> Result<Self, ReadError> {
+        let path = directory.join("memory.events");
+        let text = read_counters(&path)?;
+        let event = |key: &str| value_of(&text, key).ok_or_else(|| missing_content(&path, key));
+        Ok(Self {
+            at_limit: event("oom")?,
+            kills: event("oom_kill")?,
+        })
+    }
 }
 
 impl ContainerMemory {
@@ -192,6 +217,15 @@ impl ContainerCgroup {
             Some(limit) => room.min(limit.saturating_sub(occupied)),
             None => room,
         })
+    }
+
+    /// The most memory that the container has used since its start, with page cache (`memory.peak`). Kernels before 5.19
+    /// know only the present use. `None` if the container does not run.
+    pub fn memory_peak(&self) -> Option<Mib> {
+        let bytes = self
+            .number("memory.peak")
+            .or_else(|_| self.number("memory.current"));
+        Some(Mib(bytes.ok()?.div_ceil(MIB)))
     }
 
     /// Reads the hard limit (`memory.max`); `None` means no limit.

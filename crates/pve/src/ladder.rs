@@ -35,13 +35,15 @@ const REGIONS_OF_FIRMWARE: u32 = 7;
 /// The regions that are left to the memory of each passed-through device. This is a margin, too.
 const REGIONS_OF_DEVICE: u32 = 8;
 
-/// The properties of a node that limit the memory modules of its VMs.
+/// The properties of a node that limit the hotplug of its VMs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ModuleLimits {
     /// The address bits of the CPUs, if known.
     pub address_bits: Option<u32>,
     /// The number of memory regions of a vhost device, if known.
     pub vhost_regions: Option<u32>,
+    /// Whether the node has the architecture arm64.
+    pub is_arm: bool,
 }
 
 impl ModuleLimits {
@@ -51,6 +53,7 @@ impl ModuleLimits {
         Self {
             address_bits: host_address_bits(layout).ok(),
             vhost_regions: regions.ok().and_then(|text| text.trim().parse().ok()),
+            is_arm: is_arm(layout),
         }
     }
 
@@ -81,6 +84,20 @@ impl ModuleLimits {
              /etc/modprobe.d/vhost.conf on every node and reboot the nodes"
         )
     }
+}
+
+/// Whether the node's CPUs have an implementer, as only those of ARM do (Linux: arch/arm64/kernel/cpuinfo.c).
+fn is_arm(layout: &Layout) -> bool {
+    let mut is_arm = false;
+    // The lines of the first CPU end with an empty one.
+    let _ = read_lines(&layout.proc().join("cpuinfo"), |line| {
+        is_arm = line.starts_with("CPU implementer");
+        match is_arm || line.trim().is_empty() {
+            true => ControlFlow::Break(()),
+            false => ControlFlow::Continue(()),
+        }
+    });
+    is_arm
 }
 
 /// The ladder of one VM: its possible memory sizes.
@@ -303,6 +320,7 @@ mod tests {
             let limits = ModuleLimits {
                 address_bits: Some(46),
                 vhost_regions,
+                is_arm: false,
             };
             Ladder::on_node(&VmConfig::parse(config), limits)
         };

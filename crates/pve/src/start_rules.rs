@@ -113,6 +113,7 @@ pub fn refusal(config: &VmConfig) -> Option<String> {
         limits: ModuleLimits {
             address_bits: Some(u64::BITS),
             vhost_regions: None,
+            is_arm: false,
         },
     };
     obstacles(config, any_node)
@@ -160,11 +161,11 @@ fn cpu_count(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
     }
 }
 
-fn cpu_hotplug(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
+fn cpu_hotplug(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
     if !plugs(config, Hotplug::Cpu) {
         return None;
     }
-    if !config.is_x86() {
+    if !config.is_x86(node.limits) {
         let why = CapabilityCause::VcpusNeedX86.to_string();
         return if config.plugged_vcpus() > 1 {
             refused(why)
@@ -213,7 +214,7 @@ fn memory_args(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
 
 /// Whether neither the CPU nor `args` can prevent a start with `memory` in place of the configured size. QEMU refuses memory
 /// beyond the address bits of the CPU (hw/i386/pc.c: pc_memory_init); the usual 40 bits hold 512 GiB and the PCI range.
-pub fn can_start_larger(config: &VmConfig, memory: Mib) -> bool {
+pub fn can_start_larger(config: &VmConfig, memory: Mib, node: StartNode) -> bool {
     let args = config.args.as_deref().unwrap_or_default();
     let is_narrow = config.custom_cpu
         || matches!(config.address_bits, crate::AddressBits::Exactly(..40))
@@ -223,7 +224,7 @@ pub fn can_start_larger(config: &VmConfig, memory: Mib) -> bool {
             .is_some_and(|model| MODELS_OF_32_BITS.contains(&model));
     let sets_memory = is_sized_by_args(config, Resource::Memory)
         || options(args, &["cpu", "machine", "M"]).is_some();
-    config.is_x86() && memory <= Mib::gib(512) && !is_narrow && !sets_memory
+    config.is_x86(node.limits) && memory <= Mib::gib(512) && !is_narrow && !sets_memory
 }
 
 /// Whether `args` can name the size of `resource`, which must then agree with the options of Proxmox VE.
@@ -251,7 +252,7 @@ fn memory_hotplug(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
     if !plugs(config, Hotplug::Memory) {
         return None;
     }
-    if !config.is_x86() {
+    if !config.is_x86(node.limits) {
         return unknown("memory modules are known to start on x86_64 only");
     }
     if !config.numa {
@@ -401,6 +402,7 @@ mod tests {
         limits: ModuleLimits {
             address_bits: Some(46),
             vhost_regions: Some(64),
+            is_arm: false,
         },
     };
 
@@ -535,6 +537,7 @@ mod tests {
             limits: ModuleLimits {
                 address_bits: None,
                 vhost_regions: None,
+                is_arm: false,
             },
         };
         let config = VmConfig::parse("hotplug: memory\nnuma: 1\nmemory: 2048\n");

@@ -12,7 +12,7 @@ mod watch;
 pub use events::EventLog;
 pub use hourly_warnings::{HourlyWarnings, without_numbers};
 pub use state::{
-    AgentState, HostState, LastingProblem, OpenRelease, Recommendation, ResourceState,
+    AgentState, HostState, LastingProblem, OpenRelease, Recommendation, ReducedCopy, ResourceState,
     STATE_VERSION, State, VmState,
 };
 pub use watch::ProblemTracker;

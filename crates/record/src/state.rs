@@ -50,6 +50,12 @@ pub struct State {
     /// Problems that were reported and have not ended.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<LastingProblem>,
+    /// The guests of this node, managed or not, with values of `prepare`, `rightsize` or an undo that wait for a power cycle.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub power_cycles: Vec<VmId>,
+    /// The restored backups and clones on this node that have a reduced size of their source.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reduced_copies: Vec<ReducedCopy>,
     /// The managed VMs, by number.
     pub vms: Vec<VmState>,
     /// The last time at which the agent found another verdict or advice for a guest, managed or not.
@@ -61,6 +67,15 @@ pub struct State {
     /// The last answer about failover; `None` on a single node. Only the daemon has it.
     #[serde(skip)]
     pub failover: Option<Arc<vm_autoscale_model::failover::Failover>>,
+}
+
+/// A guest whose notes name a larger configured size, which no record of the agent confirms. Users can write notes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct ReducedCopy {
+    /// The number of the guest.
+    pub vmid: VmId,
+    /// The command that restores the size in the notes.
+    pub command: String,
 }
 
 /// A problem that was reported and has not ended.
@@ -304,6 +319,8 @@ impl State {
             node: snapshot.node.clone(),
             agent,
             releases: Vec::new(),
+            power_cycles: Vec::new(),
+            reduced_copies: Vec::new(),
             assessed: None,
             report: None,
             failover: None,

@@ -1,6 +1,7 @@
 //! Turns verdicts into events: a problem is reported once when it has lasted, and once when it ends.
 
 mod absence;
+mod container_kills;
 mod earlier;
 mod host_kills;
 mod ordinary;
@@ -18,8 +19,9 @@ use vm_autoscale_model::{
 
 use super::state::LastingProblem;
 use absence::{Absence, absence};
+use container_kills::{ContainerKills, Counters};
 use earlier::EarlierProblems;
-use host_kills::HostKills;
+use host_kills::{HostKills, Kill};
 use ordinary::{is_ordinary, is_short};
 
 /// The shortest time between two events about killed programs of a guest. The guest itself reports their number.
@@ -76,6 +78,7 @@ pub struct ProblemTracker {
     /// The number of programs that the kernel of each guest had killed at its last event, and the time of that event.
     killed: BTreeMap<VmId, (u64, Option<Moment>)>,
     host_kills: HostKills,
+    container_kills: ContainerKills,
     /// The verdicts about the guests of this node, managed or not.
     report: Option<Arc<NeedReport>>,
     /// Whether the cluster was seen without quorum since [`Problem::Quorum`] began. Otherwise /etc/pve was unreadable.
@@ -121,13 +124,37 @@ impl ProblemTracker {
         running: BTreeMap<VmId, Option<Duration>>,
         guest: impl Fn(VmId) -> Option<VmRef>,
     ) {
-        // Each kill is reported, also the second one of a VM.
         for victim in self.host_kills.follow(now, count, running, guest) {
-            let problem = Problem::Killed(victim);
-            self.problems.remove(&problem);
-            self.ended.remove(&problem);
-            self.earlier.confirm(&problem);
+            self.begin_anew(&Problem::Killed(victim));
         }
+    }
+
+    /// Stores the kernel's counters `oom` and `oom_kill`: their `total` for all containers, and what `read` gives for each of
+    /// those that are `running`. `guest` describes a container.
+    pub fn note_container_kills(
+        &mut self,
+        now: Moment,
+        total: Counters,
+        running: impl Iterator<Item = VmId>,
+        read: impl Fn(VmId) -> Option<Counters>,
+        guest: impl Fn(VmId) -> VmRef,
+    ) {
+        for victim in self.container_kills.follow(now, total, running, read) {
+            let kill = Kill::in_container(guest(victim), now);
+            // The OOM killer can end many processes within seconds.
+            let earlier = self.host_kills.recent.get(&Some(victim));
+            if earlier.is_none_or(|earlier| now.since(earlier.at) >= KILLS_EVERY) {
+                self.host_kills.recent.insert(Some(victim), kill);
+                self.begin_anew(&Problem::Killed(Some(victim)));
+            }
+        }
+    }
+
+    /// Has `problem` reported although it lasts: each kill is reported, also the second one of a guest.
+    fn begin_anew(&mut self, problem: &Problem) {
+        self.problems.remove(problem);
+        self.ended.remove(problem);
+        self.earlier.confirm(problem);
     }
 
     /// Compares an evaluation with the earlier ones, and returns the events to report.
@@ -312,6 +339,17 @@ impl ProblemTracker {
         events
     }
 
+    /// A guest that need not be managed, as the report describes it.
+    fn unmanaged(&self, id: VmId) -> VmRef {
+        let guest = self.report.as_ref().and_then(|report| report.guest(id));
+        VmRef {
+            id,
+            name: guest.map(|guest| guest.name.clone()).unwrap_or_default(),
+            tags: guest.map(|guest| guest.tags.clone()).unwrap_or_default(),
+            kind: guest.map(|guest| guest.kind).unwrap_or_default(),
+        }
+    }
+
     /// The problems of this tick.
     fn find(&mut self, snapshot: &Snapshot, plan: &Plan, settings: &Settings) -> TickProblems {
         let now = snapshot.at;
@@ -334,8 +372,10 @@ impl ProblemTracker {
         }
         for (problem, why) in &self.noted {
             match problem {
-                Problem::NextStart(vm) if !snapshot.vms.contains_key(vm) => {}
-                Problem::NextStart(vm) => degraded(problem.clone(), vm_ref(*vm), why.clone()),
+                Problem::NextStart(vm) => {
+                    let guest = vm_ref(*vm).unwrap_or_else(|| self.unmanaged(*vm));
+                    degraded(problem.clone(), Some(guest), why.clone());
+                }
                 _ => degraded(problem.clone(), None, why.clone()),
             }
         }
@@ -344,12 +384,7 @@ impl ProblemTracker {
         let report = self.report.as_deref();
         for guest in report.iter().flat_map(|report| &report.guests) {
             if let Some(why) = guest.rightsize_problem(now) {
-                let vm = VmRef {
-                    id: guest.vmid,
-                    name: guest.name.clone(),
-                    tags: guest.tags.clone(),
-                    kind: guest.kind,
-                };
+                let vm = self.unmanaged(guest.vmid);
                 degraded(Problem::Rightsized(guest.vmid), Some(vm), why);
             }
         }

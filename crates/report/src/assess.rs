@@ -1,5 +1,7 @@
 //! The verdict about a whole guest, the memory that it could free, and the commands for it.
 
+use std::borrow::Cow;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::judge::{Observed, Sizes};
@@ -7,7 +9,10 @@ use super::node::NodeFacts;
 use super::past::Past;
 use super::resize::Resize;
 use vm_autoscale_model::report::{GuestNeed, NextCommand, ResourceNeed, Sign, SizeVerdict};
-use vm_autoscale_model::{Cores, GuestKind, Mib, Moment, NodeName, OwnerSettings, Power, Resource};
+use vm_autoscale_model::{
+    Candidate, Cores, GuestKind, Mib, Moment, NodeName, OwnerSettings, Power, Resource, Settings,
+    VmSettings,
+};
 use vm_autoscale_observe::GuestReading;
 use vm_autoscale_pve::VmConfig;
 
@@ -25,6 +30,7 @@ pub(crate) struct Assessor {
     pub(crate) at: Moment,
     pub(crate) node: NodeName,
     pub(crate) facts: NodeFacts,
+    pub(crate) settings: Arc<Settings>,
 }
 
 impl Assessor {
@@ -42,6 +48,9 @@ impl Assessor {
         };
         let own = self.facts.baselines.get(&reading.guest.id);
         let rightsized = self.facts.rightsized.get(&reading.guest.id).copied();
+        let owner = own.copied().unwrap_or_else(|| config.owner_settings());
+        let candidate = self.facts.datacenter.candidate(reading.guest.id, &config);
+        let settings = self.settings_of(&candidate, &config);
         let judge = |resource, [has, usable, own, now]: [Option<f64>; 4], past: Past| {
             let Some(has) = has.filter(|_| reading.power != Power::Stopped) else {
                 let is_stopped = reading.power == Power::Stopped;
@@ -57,6 +66,15 @@ impl Assessor {
                 };
             };
             let resized = rightsized.and_then(|done| done.resource(resource));
+            let own = own.unwrap_or(has);
+            let is_memory = resource == Resource::Memory;
+            let is_cut = resized.is_some_and(|it| !it.staged && it.to < it.from);
+            let minimum = match &settings {
+                Ok(settings) => settings
+                    .minimum(resource, &owner.before(rightsized))
+                    .map(|it| it.value()),
+                Err(_) => Some(own),
+            };
             let observed = Observed {
                 resource,
                 at: self.at,
@@ -64,13 +82,36 @@ impl Assessor {
                 sizes: Sizes {
                     has,
                     usable: usable.unwrap_or(has),
-                    own: own.unwrap_or(has),
+                    own,
                     staged: resized.filter(|it| it.staged).map(|it| it.to),
+                    cut_at: rightsized.filter(|_| is_cut).map(|done| done.at),
+                    minimum,
                 },
                 now,
+                counted_kills: if is_memory { reading.kills } else { 0 },
+                most_used: reading.most_used.filter(|_| is_memory).map(Mib::as_f64),
                 past,
+                guest: &resize,
             };
-            observed.judge(|peak| resize.sufficient(resource.amount(peak)).value())
+            let mut need = observed.judge();
+            let larger = need
+                .size
+                .filter(|size| *size > own && (need.is_starved() || need.grow_to.is_some()));
+            match (&settings, larger) {
+                (Ok(settings), Some(size))
+                    if !resize.can_grow(resource.amount(size), settings, &owner) =>
+                {
+                    (need.grow_to, need.cannot_grow) = (None, true);
+                }
+                (Ok(_), _) => {}
+                (Err(why), _) => {
+                    need.minimum = None;
+                    need.missing.push(format!(
+                        "no cut is recommended, because its minimum is unknown: {why}"
+                    ));
+                }
+            }
+            need
         };
 
         let [has, now] = [reading.cores, reading.cpu_need].map(|cores| cores.map(Cores::as_f64));
@@ -119,6 +160,11 @@ impl Assessor {
             memory.missing.extend(reading.memory_need.clone().err());
         }
 
+        let excluded = self.settings.exclusion(&candidate).is_some();
+        if excluded {
+            (cpu, memory) = (without_advice(cpu), without_advice(memory));
+        }
+
         let pending = config
             .pending
             .iter()
@@ -128,9 +174,10 @@ impl Assessor {
             kind: reading.guest.kind,
             name: config.name.clone(),
             node: self.node.clone(),
-            pool: self.facts.datacenter.member(reading.guest.id, &config).pool,
+            pool: candidate.member.pool.clone(),
             tags: config.tags.clone(),
             managed,
+            excluded,
             verdict: verdict(&cpu, &memory),
             cpu,
             memory,
@@ -144,10 +191,32 @@ impl Assessor {
         if shrinks_live(&guest, &config) {
             guest.freed_live_mib = guest.freed_mib;
         }
-        if reading.guest.valid_config().is_ok() && reading.power != Power::Stopped {
-            guest.next = next_commands(&guest, &config, self.at);
+        if reading.guest.valid_config().is_ok() && reading.power != Power::Stopped && !excluded {
+            let can_opt_in = !self.settings.select.tags.is_empty();
+            let can_get_balloon = || {
+                settings
+                    .as_ref()
+                    .is_ok_and(|own| resize.can_get_balloon(own, &owner))
+            };
+            guest.next = next_commands(&guest, &config, self.at, can_opt_in, can_get_balloon);
         }
         guest
+    }
+
+    /// The settings that `guest` has or would have after an opt-in, with the limits of `manage` and of users.
+    fn settings_of(
+        &self,
+        guest: &Candidate<'_>,
+        config: &VmConfig,
+    ) -> Result<Cow<'_, VmSettings>, String> {
+        let own = self.settings.after_opt_in(guest)?;
+        Ok(match self.facts.user_settings.get(&guest.id) {
+            Some(Err(why)) => return Err(why.to_string()),
+            Some(Ok(users)) if users.identity().can_be(config.identity()) => {
+                own.with_limits(&users.limits.valid_at(self.at))
+            }
+            _ => Cow::Borrowed(own),
+        })
     }
 
     fn cores_of(&self, own: &OwnerSettings) -> Option<f64> {
@@ -156,6 +225,27 @@ impl Assessor {
             GuestKind::Lxc => own.cores.or(self.facts.cpus)?,
         });
         Some(own.cpulimit.map_or(cpus, |limit| limit.min(cpus)).as_f64())
+    }
+}
+
+/// The measurements in `need`, for an excluded guest.
+fn without_advice(need: ResourceNeed) -> ResourceNeed {
+    ResourceNeed {
+        verdict: match need.verdict {
+            SizeVerdict::Stopped => SizeVerdict::Stopped,
+            _ => SizeVerdict::Unknown,
+        },
+        has: need.has,
+        configured: need.configured,
+        now: need.now,
+        peak: need.peak,
+        size: need.size.and(need.has),
+        evidence: need.evidence,
+        days: need.days,
+        full_hours: need.full_hours,
+        from: need.from,
+        chart: need.chart,
+        ..ResourceNeed::default()
     }
 }
 
@@ -188,7 +278,14 @@ fn shrinks_live(guest: &GuestNeed, config: &VmConfig) -> bool {
             && config.pinned_because().is_none())
 }
 
-fn next_commands(guest: &GuestNeed, config: &VmConfig, now: Moment) -> Vec<NextCommand> {
+/// The commands that would change something, or tell more.
+fn next_commands(
+    guest: &GuestNeed,
+    config: &VmConfig,
+    now: Moment,
+    can_opt_in: bool,
+    can_get_balloon: impl Fn() -> bool,
+) -> Vec<NextCommand> {
     let (id, is_vm) = (guest.vmid, guest.kind == GuestKind::Qemu);
     let mut next = Vec::new();
     let mut offer = |command: String, effect: &str| {
@@ -203,14 +300,19 @@ fn next_commands(guest: &GuestNeed, config: &VmConfig, now: Moment) -> Vec<NextC
             "The guest needs more than rightsize gave it. Bring the earlier size back",
         );
     }
-    if let Some(command) = guest.grow_command() {
+    if let Some(command) = guest.grow_command().filter(|_| can_opt_in || guest.managed) {
         offer(command, "Let the guest grow when it needs more");
     }
     if guest.cpu.advised.or(guest.memory.advised).is_some() {
-        offer(own("rightsize"), "Set the size that would do");
+        offer(own("rightsize"), "Set the recommended size");
     }
     // Only a VM lends memory. The limit of a container holds none back.
-    if is_vm && !guest.managed && guest.excess() > Mib::ZERO && shrinks_live(guest, config) {
+    if is_vm
+        && can_opt_in
+        && !guest.managed
+        && guest.excess() > Mib::ZERO
+        && shrinks_live(guest, config)
+    {
         offer(
             own("manage"),
             "Let the agent take unused memory, live, when the node needs it",
@@ -222,6 +324,7 @@ fn next_commands(guest: &GuestNeed, config: &VmConfig, now: Moment) -> Vec<NextC
             own("doctor"),
             "See why the guest does not report its memory",
         ),
+        false if !can_get_balloon() => {}
         false => offer(
             own("prepare"),
             "See how the VM gets a balloon device, which reports the need",

@@ -1,10 +1,10 @@
 //! Gets the memory need of VMs without balloon statistics from their guest agents.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::task::JoinSet;
 
-use vm_autoscale_model::{Candidate, Power, Settings, Snapshot, VmId};
+use vm_autoscale_model::{Candidate, Mib, Power, Settings, Snapshot, VmId};
 use vm_autoscale_observe::{GuestReading, LocalGuest};
 use vm_autoscale_pve::Datacenter;
 use vm_autoscale_pve::guest_agent::{GuestAgents, has_guest_agent};
@@ -44,12 +44,11 @@ fn lacks_need(reading: &GuestReading) -> bool {
         && config.is_ok_and(|config| has_guest_agent(config))
 }
 
-/// Adds the missing needs of the `allowed` VMs to `readings`.
-pub(crate) async fn add_needs(
-    agents: &GuestAgents,
+/// The readings of the `allowed` VMs that lack a need. The others that lack one get a hint.
+fn to_ask<'a>(
     allowed: &BTreeSet<VmId>,
-    readings: &mut [GuestReading],
-) {
+    readings: &'a mut [GuestReading],
+) -> Vec<&'a mut GuestReading> {
     let mut asked = Vec::new();
     for reading in readings.iter_mut().filter(|reading| lacks_need(reading)) {
         if allowed.contains(&reading.guest.id) {
@@ -58,6 +57,29 @@ pub(crate) async fn add_needs(
             *why += "; `vm-autoscale report --guest-agent` asks the guest agent";
         }
     }
+    asked
+}
+
+/// Adds the needs that are `known` from the last visits to the `readings` of the `allowed` VMs.
+pub(crate) fn add_known_needs(
+    known: &BTreeMap<VmId, Mib>,
+    allowed: &BTreeSet<VmId>,
+    readings: &mut [GuestReading],
+) {
+    for reading in to_ask(allowed, readings) {
+        if let Some(need) = known.get(&reading.guest.id) {
+            reading.memory_need = Ok(*need);
+        }
+    }
+}
+
+/// Adds the missing needs of the `allowed` VMs to `readings`, and returns these needs.
+pub(crate) async fn add_needs(
+    agents: &GuestAgents,
+    allowed: &BTreeSet<VmId>,
+    readings: &mut [GuestReading],
+) -> BTreeMap<VmId, Mib> {
+    let mut asked = to_ask(allowed, readings);
     for group in asked.chunks_mut(AT_A_TIME) {
         let mut visits = JoinSet::new();
         for (index, reading) in group.iter().enumerate() {
@@ -70,4 +92,7 @@ pub(crate) async fn add_needs(
             }
         }
     }
+    let need =
+        |reading: &&mut GuestReading| Some((reading.guest.id, *reading.memory_need.as_ref().ok()?));
+    asked.iter().filter_map(need).collect()
 }

@@ -1,15 +1,20 @@
-//! The verdict about one resource and the size that would do, from its present reading, its past and its signs of
-//! shortage. `report`, `trends`, `rightsize` and the page all show this size.
+//! The verdict about one resource and its recommended size. `report`, `trends`, `rightsize` and the page all show this size.
+//!
+//! The size starts as the peak of the last 30 days with headroom. Everything else that is known about the guest is a floor
+//! under it: signs of shortage, the admin's minimum, earlier peaks, and half of a VM's memory. A floor forbids a cut, and
+//! asks for no more than the configured size. Only a present shortage or a recent peak does that.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::past::Past;
-use vm_autoscale_history::NeedSpan;
+use super::resize::Resize;
+use vm_autoscale_history::{DailyPeak, NeedSpan};
 use vm_autoscale_model::report::{
-    EVIDENCE_FOR_LESS, Evidence, NoAdvice, ResourceNeed, Sign, SignKind, SizeVerdict, is_full,
+    EVIDENCE_FOR_LESS, EarlierPeak, Evidence, NoAdvice, ResourceNeed, Sign, SignKind, SizeVerdict,
+    is_full,
 };
-use vm_autoscale_model::{Moment, Resource};
+use vm_autoscale_model::{GuestKind, Mib, Moment, Resource, is_worth_a_cut, least_after_one_cut};
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// A shorter past can lack the daily peak.
@@ -29,6 +34,8 @@ pub(crate) const IDLE_CORES: f64 = 0.1;
 const IDLE_SHARE: f64 = 0.95;
 /// A peak above this share of the memory leaves too little headroom for a fixed size.
 pub(crate) const TIGHT: f64 = 0.9;
+/// A need below this part of the memory is far from it, so more memory would only hold page cache.
+const FAR_BELOW: f64 = 0.5;
 /// The most values of a chart.
 const CHART_POINTS: usize = 48;
 
@@ -43,21 +50,43 @@ pub(crate) struct Sizes {
     pub(crate) own: f64,
     /// The size that `rightsize` has staged.
     pub(crate) staged: Option<f64>,
+    /// The time of the `rightsize` that has cut the guest to `own`.
+    pub(crate) cut_at: Option<Moment>,
+    /// The minimum in the settings of the guest.
+    pub(crate) minimum: Option<f64>,
+}
+
+/// The least size of a guest after each step. Each includes the one before.
+#[derive(Debug, Clone, Copy)]
+struct Floors {
+    /// The recent peak with headroom.
+    by_peak: f64,
+    /// With the signs of shortage and the counted kills.
+    by_signs: f64,
+    /// With the minimum, and all that a container has used.
+    by_limits: f64,
+    /// With the earlier peaks.
+    least: f64,
 }
 
 /// The evidence about one resource, in cores or MiB.
-pub(crate) struct Observed {
+pub(crate) struct Observed<'a> {
     pub(crate) resource: Resource,
     pub(crate) at: Moment,
     pub(crate) managed: bool,
     pub(crate) sizes: Sizes,
     pub(crate) now: Option<f64>,
+    /// The OOM kills that the kernel has counted since the start of the guest.
+    pub(crate) counted_kills: u64,
+    /// The most memory that a container has used since its start, with page cache.
+    pub(crate) most_used: Option<f64>,
     pub(crate) past: Past,
+    pub(crate) guest: &'a Resize<'a>,
 }
 
-impl Observed {
-    /// The verdict and the advice. `sufficient` gives the size for a peak: with headroom, and one that can be set.
-    pub(crate) fn judge(mut self, sufficient: impl Fn(f64) -> f64) -> ResourceNeed {
+impl Observed<'_> {
+    /// The verdict and the advice.
+    pub(crate) fn judge(mut self) -> ResourceNeed {
         if self.past.length() < LEAST_PAST {
             self.past.spans.clear();
         }
@@ -68,6 +97,7 @@ impl Observed {
             configured: Some(own),
             now: self.now,
             signs: self.gravest_signs(),
+            unseen_kills: self.unseen_kills(),
             missing: self.past.missing.take().into_iter().collect(),
             ..ResourceNeed::default()
         };
@@ -76,26 +106,23 @@ impl Observed {
         };
 
         let is_starved = self.is_starved();
-        let by_peak = sufficient(peak);
-        let least = by_peak.max(self.floor(is_starved, &sufficient));
-        let (verdict, size) = if is_starved {
-            (SizeVerdict::Starved, least.max(has).max(own))
-        } else if self.resource == Resource::Memory && self.is_much_smaller(least) {
-            (SizeVerdict::Oversized, least)
-        } else if self.is_idle() {
-            (SizeVerdict::Idle, has)
-        } else if peak * TIGHT > has || (self.resource == Resource::Memory && peak > has * TIGHT) {
-            // The guest was nearly full at its peak, or larger than now, for example by the agent.
-            (SizeVerdict::Fits, least.max(has))
-        } else {
-            (SizeVerdict::Fits, has)
-        };
+        let earlier = self.earlier_peak().filter(|earlier| earlier.peak > peak);
+        let floors = self.floors(peak, earlier, is_starved);
+        let (verdict, size) = self.verdict_and_size(peak, floors.least, is_starved);
         let wait = self.wait();
         need = ResourceNeed {
             verdict,
-            peak: Some(rounded(peak)),
+            peak: Some(rounded(earlier.map_or(peak, |earlier| earlier.peak))),
+            earlier_peak: earlier.map(|earlier| EarlierPeak {
+                at: earlier.day,
+                size_without: self.after_one_cut(floors.by_limits),
+            }),
             size: Some(size),
-            least: Some(least),
+            least: Some(floors.least),
+            minimum: self
+                .sizes
+                .minimum
+                .filter(|minimum| *minimum > floors.by_signs),
             evidence: Some(match length.is_zero() {
                 true => Evidence::Now,
                 false => self.past.source,
@@ -108,12 +135,89 @@ impl Observed {
             chart: chart(&self.past.spans, self.at),
             ..need
         };
-        self.advise(&mut need, size, [by_peak, least]);
+        self.advise(&mut need, size, floors);
         need
     }
 
-    /// Adds the advice to `need`. `by_peak` is `least` without the signs.
-    fn advise(&self, need: &mut ResourceNeed, size: f64, [by_peak, least]: [f64; 2]) {
+    fn floors(&self, peak: f64, earlier: Option<DailyPeak>, is_starved: bool) -> Floors {
+        let own = self.sizes.own;
+        let by_peak = self.sufficient(peak).max(self.floor_at(peak));
+        let by_kills = self.unseen_kills().map_or(0.0, |_| own);
+        let by_signs = by_peak.max(self.floor_of_signs(is_starved)).max(by_kills);
+        let limits = self.sizes.minimum.into_iter().chain(self.most_used);
+        let by_limits = limits
+            .map(|limit| self.floor_at(limit))
+            .fold(by_signs, f64::max);
+        let by_earlier = earlier.map_or(0.0, |earlier| {
+            self.floor_at(self.sufficient(earlier.peak).max(earlier.peak))
+        });
+        Floors {
+            by_peak,
+            by_signs,
+            by_limits,
+            least: by_limits.max(by_earlier),
+        }
+    }
+
+    fn verdict_and_size(&self, peak: f64, least: f64, is_starved: bool) -> (SizeVerdict, f64) {
+        let Sizes { has, own, .. } = self.sizes;
+        let is_memory = self.resource == Resource::Memory;
+        let after_cut = self.after_one_cut(least);
+        let (verdict, size) = if is_starved {
+            (SizeVerdict::Starved, least.max(has).max(own))
+        } else if is_memory && !self.is_container() && self.is_much_smaller(after_cut) {
+            (SizeVerdict::Oversized, after_cut)
+        } else if self.is_idle() {
+            (SizeVerdict::Idle, has)
+        } else if peak * TIGHT > has || (is_memory && peak > has * TIGHT) {
+            // The guest was nearly full at its peak, or larger than now, for example by the agent.
+            (SizeVerdict::Fits, least.max(has))
+        } else if is_memory {
+            (SizeVerdict::Fits, has.max(least.min(own)))
+        } else {
+            (SizeVerdict::Fits, has)
+        };
+        match self.sizes.minimum {
+            Some(minimum) if size > has.max(own) => (verdict, size.max(self.fitting(minimum))),
+            // A container occupies only what it uses, so a lower limit frees nothing. It can still end a rare job, take the
+            // cache of a database, or shrink a heap.
+            _ if is_memory && self.is_container() => (verdict, size.max(own)),
+            _ => (verdict, size),
+        }
+    }
+
+    /// The size after one cut towards `least`.
+    fn after_one_cut(&self, least: f64) -> f64 {
+        if self.resource != Resource::Memory {
+            return least;
+        }
+        let half = least_after_one_cut(Mib::from_f64(self.sizes.own));
+        least.max(self.floor_at(half.as_f64()))
+    }
+
+    fn is_container(&self) -> bool {
+        self.guest.config.kind() == GuestKind::Lxc
+    }
+
+    /// The size that holds `peak` with headroom.
+    fn sufficient(&self, peak: f64) -> f64 {
+        self.guest.sufficient(self.resource.amount(peak)).value()
+    }
+
+    fn fitting(&self, size: f64) -> f64 {
+        self.guest.fitting(self.resource.amount(size)).value()
+    }
+
+    /// The smallest size from `size` on that can be set, but no more than the configured size.
+    fn floor_at(&self, size: f64) -> f64 {
+        match self.fitting(size) {
+            fitting if fitting >= size => fitting.min(self.sizes.own),
+            _ => self.sizes.own,
+        }
+    }
+
+    /// Adds the advice to `need`.
+    fn advise(&self, need: &mut ResourceNeed, size: f64, floors: Floors) {
         let Sizes {
             has, usable, own, ..
         } = self.sizes;
@@ -131,7 +235,7 @@ impl Observed {
             && self
                 .sizes
                 .staged
-                .is_some_and(|staged| staged < own.min(least))
+                .is_some_and(|staged| staged < own.min(floors.least))
         {
             need.advised = Some(match need.verdict {
                 SizeVerdict::Oversized => size,
@@ -146,9 +250,14 @@ impl Observed {
             }
             _ if grows => None,
             _ if need.is_starved() && usable < own => Some(NoAdvice::HeldBelow),
+            _ if need.is_starved() && self.is_far_below(own) => None,
             _ if need.is_starved() => Some(NoAdvice::NoRoom),
-            _ if !self.is_much_smaller(by_peak) => None,
-            _ if !self.is_much_smaller(least) => Some(NoAdvice::WasShort),
+            _ if !self.is_much_smaller(floors.by_peak) => None,
+            _ if !self.is_much_smaller(floors.by_signs) => Some(NoAdvice::WasShort),
+            _ if self.resource == Resource::Memory && self.is_container() => {
+                Some(NoAdvice::GainsNothing)
+            }
+            _ if !self.is_much_smaller(floors.least) => None,
             _ if need.provisional => Some(NoAdvice::TooEarly),
             _ if self.resource == Resource::Cpu => Some(NoAdvice::GainsNothing),
             _ => None,
@@ -156,7 +265,7 @@ impl Observed {
         need.advised = (changes && need.no_advice.is_none()).then_some(size);
     }
 
-    /// The agent reads an unmanaged guest only once a minute, so it can have missed that the guest has grown.
+    /// The agent reads an unmanaged guest only every ten seconds, so it can have missed that the guest has grown.
     fn end_remedied_signs(&mut self) {
         for sign in self.past.signs.iter_mut().filter(|_| !self.managed) {
             sign.lasts &= sign.size * 1.02 >= self.sizes.usable;
@@ -178,6 +287,40 @@ impl Observed {
         (self.past.signs.iter()).filter(|sign| sign.kind == SignKind::OomKill)
     }
 
+    /// The counted kills, unless the agent has seen one. Their time and the size of the guest at that time are unknown.
+    fn unseen_kills(&self) -> Option<u64> {
+        (self.counted_kills > 0 && self.kills().next().is_none()).then_some(self.counted_kills)
+    }
+
+    /// The highest peak before the last 30 days. An admin who has since made the guest smaller than a peak has declared it
+    /// obsolete, and those before it. A managed guest can have had the larger size from the agent.
+    fn earlier_peak(&self) -> Option<DailyPeak> {
+        let own = self.sizes.own;
+        let is_obsolete = |day: &&DailyPeak| !self.managed && day.peak > own && day.has > own;
+        let valid = self
+            .past
+            .earlier
+            .iter()
+            .rev()
+            .take_while(|day| !is_obsolete(day));
+        valid
+            .copied()
+            .max_by(|a, b| a.peak.total_cmp(&b.peak).then(a.day.cmp(&b.day)))
+    }
+
+    /// Whether the guest needs far less than the memory `size` now, and in its last span.
+    fn is_far_below(&self, size: f64) -> bool {
+        let lately = self
+            .past
+            .spans
+            .last()
+            .map(|span| span.peak)
+            .into_iter()
+            .chain(self.now);
+        self.resource == Resource::Memory && lately.fold(0.0, f64::max) < size * FAR_BELOW
+    }
+
+    /// The peak of the last 30 days.
     fn peak(&self) -> Option<f64> {
         let spans = self.past.spans.iter().map(|span| span.peak);
         let past = spans.reduce(f64::max);
@@ -202,23 +345,34 @@ impl Observed {
     }
 
     /// The least size that the signs allow: one with headroom above each size at which the guest was short. A shortage
-    /// that is over forbids a cut, and asks for no more than the owner's size.
-    fn floor(&self, is_starved: bool, sufficient: impl Fn(f64) -> f64) -> f64 {
-        let floor = |sign: &Sign| match is_starved && sign.lasts {
-            true => sufficient(sign.size),
-            false => sufficient(sign.size).min(self.sizes.own),
+    /// that is over, or one of the page cache alone, asks for no more than the configured size.
+    fn floor_of_signs(&self, is_starved: bool) -> f64 {
+        let is_of_cache = |sign: &Sign| {
+            matches!(sign.kind, SignKind::Pressure | SignKind::CacheMisses)
+                && self.is_far_below(sign.size)
+        };
+        let floor = |sign: &Sign| match is_starved && sign.lasts && !is_of_cache(sign) {
+            true => self.sufficient(sign.size),
+            false => self.sufficient(sign.size).min(self.sizes.own),
         };
         self.past.signs.iter().map(floor).fold(0.0, f64::max)
     }
 
-    /// The time until the evidence suffices for a smaller size. An OOM kill hides the peak, so the week begins again.
+    /// The time until the evidence suffices for a smaller size. An OOM kill hides the peak, so the week begins again,
+    /// and so it does when a cut has become active.
     fn wait(&self) -> Duration {
+        let Sizes { own, cut_at, .. } = self.sizes;
+        let is_after_cut =
+            |span: &NeedSpan| cut_at.is_none_or(|at| span.from >= at && span.has <= own * 1.02);
+        let evidence = self.past.time_with(is_after_cut);
         let since_kills = self.kills().map(|kill| self.at.since(kill.last));
-        EVIDENCE_FOR_LESS.saturating_sub(since_kills.fold(self.past.length(), Duration::min))
+        EVIDENCE_FOR_LESS.saturating_sub(since_kills.fold(evidence, Duration::min))
     }
 
     fn is_starved(&self) -> bool {
-        self.past.signs.iter().any(|sign| sign.lasts)
+        let starves =
+            |sign: &Sign| sign.lasts && (sign.kind.is_proof() || !self.is_far_below(sign.size));
+        self.past.signs.iter().any(starves)
             || self.was_often_full()
             || self.is_full_lately()
             || self.runs_out_of_memory_often()
@@ -299,12 +453,7 @@ impl Observed {
 
     /// Whether the difference to the owner's size is worth a change.
     fn is_much_smaller(&self, size: f64) -> bool {
-        let (share, least) = match self.resource {
-            Resource::Cpu => (0.5, 2.0),
-            Resource::Memory => (0.25, 1024.0),
-        };
-        let own = self.sizes.own;
-        own - size >= (own * share).max(least)
+        is_worth_a_cut(self.resource, self.sizes.own, size)
     }
 }
 

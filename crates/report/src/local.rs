@@ -14,7 +14,7 @@ use super::past::Sources;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{clock, pools};
 use vm_autoscale_model::report::{GuestNeed, NeedReport};
-use vm_autoscale_model::{NodeName, Power, VmId};
+use vm_autoscale_model::{NodeName, Power, Settings, VmId};
 use vm_autoscale_observe::{GuestReading, LocalGuest, Survey};
 use vm_autoscale_pve::guest_agent::GuestAgents;
 use vm_autoscale_pve::{CommandLimits, Pvesh, VmList, node_name};
@@ -29,6 +29,7 @@ const AT_A_TIME: usize = 8;
 pub async fn this_node(
     layout: &Layout,
     node: &NodeName,
+    settings: Arc<Settings>,
     guests: Vec<LocalGuest>,
     managed: &BTreeSet<VmId>,
     by_guest_agent: &BTreeSet<VmId>,
@@ -55,22 +56,37 @@ pub async fn this_node(
     agents.finish().await;
     let pvesh = Pvesh::new(layout, CommandLimits::default());
     let sources = Sources::new(layout.clone(), node.clone(), clock::now(), Some(pvesh));
-    from_readings(sources, readings, managed, AT_A_TIME, progress).await
+    from_readings(sources, settings, readings, managed, AT_A_TIME, progress).await
 }
 
 /// The guest `vm` as the report shows it; `None` if it is not on this node.
-pub async fn one_guest(layout: &Layout, vm: VmId, is_managed: bool) -> Option<GuestNeed> {
+pub async fn one_guest(
+    layout: &Layout,
+    settings: Arc<Settings>,
+    vm: VmId,
+    is_managed: bool,
+) -> Option<GuestNeed> {
     let (node, list) = (node_name(layout).ok()?, VmList::read(layout).ok()?);
     let kind = list.get(vm).filter(|listed| listed.node == node)?.kind?;
     let guests = vec![LocalGuest::read(layout, &node, vm, kind)];
     let managed = BTreeSet::from_iter(is_managed.then_some(vm));
-    let mut report = this_node(layout, &node, guests, &managed, &BTreeSet::new(), drop).await;
+    let mut report = this_node(
+        layout,
+        &node,
+        settings,
+        guests,
+        &managed,
+        &BTreeSet::new(),
+        drop,
+    )
+    .await;
     report.guests.pop()
 }
 
 /// Adds the past to `readings`, for `at_a_time` guests at once.
 pub(crate) async fn from_readings(
     sources: Sources,
+    settings: Arc<Settings>,
     readings: Vec<GuestReading>,
     managed: &BTreeSet<VmId>,
     at_a_time: usize,
@@ -89,6 +105,7 @@ pub(crate) async fn from_readings(
             .run(move || NodeFacts::read(&layout, &node, &all, &ids))
             .await
             .unwrap_or_default(),
+        settings,
     };
     let sources = Arc::new(sources);
     let (mut waiting, mut running) = (readings.into_iter(), JoinSet::new());

@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vm_autoscale_cluster::{HaStatus, Mounted, SharedFiles, VmFacts, facts_path, rightsized};
+use vm_autoscale_cluster::{
+    FilesError, HaStatus, Mounted, SharedFiles, VmFacts, facts_path, read_user_settings, rightsized,
+};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{CpuTimes, NodeMemory};
 use vm_autoscale_model::report::Rightsized;
-use vm_autoscale_model::{Mib, Moment, NodeName, OwnerSettings, VmId};
+use vm_autoscale_model::{Mib, Moment, NodeName, OwnerSettings, UserSettings, VmId};
 use vm_autoscale_pve::ladder::ModuleLimits;
 use vm_autoscale_pve::{Datacenter, StartNode, nodes, rrd};
 
@@ -23,6 +25,8 @@ pub(crate) struct NodeFacts {
     /// The settings of the owners, for the managed guests that an agent has taken over.
     pub(crate) baselines: BTreeMap<VmId, OwnerSettings>,
     pub(crate) rightsized: BTreeMap<VmId, Rightsized>,
+    /// What `manage` and users have set for guests, or the reason why that is unknown.
+    pub(crate) user_settings: BTreeMap<VmId, Result<UserSettings, FilesError>>,
     /// The last time at which a guest with each VMID was destroyed.
     pub(crate) destroyed: BTreeMap<VmId, Moment>,
 }
@@ -63,6 +67,8 @@ impl NodeFacts {
             datacenter: Datacenter::read(layout).unwrap_or_default(),
             baselines: managed.iter().filter_map(baseline).collect(),
             rightsized: guests.iter().filter_map(mark).collect(),
+            user_settings: read_user_settings(&files, |vm| guests.contains(&vm))
+                .unwrap_or_else(|why| managed.iter().map(|vm| (*vm, Err(why.clone()))).collect()),
             destroyed: rrd::destroyed_guests(layout),
         }
     }

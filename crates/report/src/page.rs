@@ -49,7 +49,7 @@ fn guest(guest: &GuestNeed) -> Value {
         name => guest.name.to_string(),
         node => guest.node.to_string(),
         managed => guest.managed,
-        verdict => guest.verdict.to_string(),
+        verdict => guest.verdict_word(),
         resources => Resource::ALL.map(|r| resource(r, guest.resource(r))).to_vec(),
         remarks => words::remarks(guest),
         next => Vec::from_iter(next),

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use vm_autoscale_history::{FILE, Guest, HistoryError, NeedSpan, Reader};
+use vm_autoscale_history::{DailyPeak, FILE, Guest, HistoryError, NeedSpan, Reader};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
-use vm_autoscale_model::report::{Evidence, Sign};
+use vm_autoscale_model::report::{Evidence, Sign, SignKind};
 use vm_autoscale_model::{Cores, GuestKind, Moment, NodeName, Power, VmId};
 use vm_autoscale_observe::{GuestReading, LocalGuest};
 use vm_autoscale_pve::rrd::{self, CpuRecord, RECORDED, RrdcachedError};
@@ -27,6 +27,8 @@ pub(crate) struct Past {
     pub(crate) source: Evidence,
     /// Oldest first.
     pub(crate) spans: Vec<NeedSpan>,
+    /// The peaks before the spans, oldest first. An OOM kill is a peak at the size of that time.
+    pub(crate) earlier: Vec<DailyPeak>,
     /// The signs of shortage.
     pub(crate) signs: Vec<Sign>,
     /// The most memory of a container in the records.
@@ -70,11 +72,27 @@ impl Past {
         Self {
             source: Evidence::Samples,
             spans,
+            earlier: Vec::new(),
             signs: Vec::new(),
             recorded_peak: None,
             maximum: None,
             missing: None,
         }
+    }
+
+    /// Takes all stored `signs`, and the `peaks` before `recent`. Of the signs before that time, only the kills count.
+    fn add_signs_and_peaks(&mut self, mut signs: Vec<Sign>, peaks: Vec<DailyPeak>, recent: Moment) {
+        let old = signs.extract_if(.., |sign| sign.last < recent);
+        let kills = old
+            .filter(|sign| sign.kind == SignKind::OomKill)
+            .map(|kill| DailyPeak {
+                day: kill.last,
+                peak: kill.size,
+                has: kill.size,
+            });
+        self.earlier = peaks.into_iter().chain(kills).collect();
+        self.earlier.sort_by_key(|peak| peak.day);
+        self.signs = signs;
     }
 
     /// Takes the CPU usage from `records` if they cover much more time than the samples.
@@ -224,9 +242,13 @@ impl Sources {
                 Err(HistoryError::NoSamples(_)) => return Ok((no_past(), assigned)),
                 spans => spans?.map(Past::of_samples),
             };
-            let more = reader.signs(id, now - RECORDED, now)?.into_iter();
-            for (past, more) in pasts.iter_mut().zip(more.zip(reader.maximums(id, now)?)) {
-                (past.signs, past.maximum) = more;
+            let more = reader.signs(id, Moment::default(), now)?.into_iter();
+            let more = more
+                .zip(reader.maximums(id, now)?)
+                .zip(reader.daily_peaks(id, now - RECORDED)?);
+            for (past, ((signs, maximum), peaks)) in pasts.iter_mut().zip(more) {
+                past.maximum = maximum;
+                past.add_signs_and_peaks(signs, peaks, now - RECORDED);
             }
             Ok((pasts, assigned))
         };

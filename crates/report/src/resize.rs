@@ -1,8 +1,14 @@
 //! The sizes that a guest accepts.
 
 use super::node::NodeFacts;
-use vm_autoscale_model::{Amount, Cores, Mib, VmId, sufficient_size};
-use vm_autoscale_pve::{Hotplug, Hugepages, Ladder, VmConfig};
+use vm_autoscale_model::{
+    Amount, Cores, CpuMethod, GuestKind, MemoryMethod, Mib, OwnerSettings, VmId, VmSettings,
+    sufficient_size,
+};
+use vm_autoscale_pve::advice::growth_range;
+use vm_autoscale_pve::{
+    Hotplug, Hugepages, Ladder, Levers, StartNodes, TargetSize, VmConfig, advise,
+};
 
 /// A guest on its node.
 pub(crate) struct Resize<'a> {
@@ -12,16 +18,22 @@ pub(crate) struct Resize<'a> {
 }
 
 impl Resize<'_> {
-    /// The size that would do for `peak`, fitted to the guest's topology and to the node.
+    /// The size that holds `peak` with headroom, fitted to the guest's topology and to the node.
     pub(crate) fn sufficient(&self, peak: Amount) -> Amount {
         let config = self.config;
-        let sockets = config.sockets.max(1);
         // Windows 11 requires two cores and 4 GiB, and refuses upgrades with less.
         let size = match (sufficient_size(config.kind(), peak), config.ostype.as_str()) {
             (Amount::Cpu(cores), "win11") => Amount::Cpu(cores.max(Cores::whole(2))),
             (Amount::Memory(size), "win11") => Amount::Memory(size.max(Mib::gib(4))),
             (size, _) => size,
         };
+        self.fitting(size)
+    }
+
+    /// The smallest size from `size` on that the guest accepts, or else the largest one that its node allows.
+    pub(crate) fn fitting(&self, size: Amount) -> Amount {
+        let config = self.config;
+        let sockets = config.sockets.max(1);
         match size {
             Amount::Cpu(cores) => {
                 let most = self
@@ -51,6 +63,66 @@ impl Resize<'_> {
                 let most = self.node.memory.map_or(u64::MAX, |most| most.0);
                 Amount::Memory(Mib(size.0.div_ceil(step).min(most / step).max(1) * step))
             }
+        }
+    }
+
+    /// Whether the agent could take the running guest above its configured size towards `size`, with the settings `own`
+    /// and after `prepare`.
+    pub(crate) fn can_grow(&self, size: Amount, own: &VmSettings, owner: &OwnerSettings) -> bool {
+        let is_container = owner.kind == GuestKind::Lxc;
+        let mut wish = self.present_size(owner);
+        match size {
+            Amount::Cpu(_) if own.cpu.method == CpuMethod::Off => return false,
+            Amount::Memory(_) if own.memory.method == MemoryMethod::Off => return false,
+            _ if is_container => return true,
+            Amount::Cpu(_) if owner.cpulimit.is_some() && owner.cpulimit < owner.cpu_size() => {
+                return true;
+            }
+            Amount::Cpu(cores) => wish.cpu = cores,
+            Amount::Memory(memory) => wish.memory = memory,
+        }
+        let (next, places, levers) = (
+            self.config.next_of_owner(owner),
+            self.places(),
+            Levers::wanted_by(own),
+        );
+        let prepared = advise(&next, &places, wish, levers).applied_to(&next);
+        let range = growth_range(&prepared, &places, wish, levers);
+        match size {
+            Amount::Cpu(_) => range.cpu.is_some_and(|span| span.most > span.least),
+            Amount::Memory(_) => range
+                .memory
+                .is_some_and(|span| span.most > owner.most_memory()),
+        }
+    }
+
+    /// Whether `prepare` would give the VM a balloon device.
+    pub(crate) fn can_get_balloon(&self, own: &VmSettings, owner: &OwnerSettings) -> bool {
+        let next = self.config.next_of_owner(owner);
+        let advice = advise(
+            &next,
+            &self.places(),
+            self.present_size(owner),
+            Levers::wanted_by(own),
+        );
+        !next.has_balloon() && advice.applied_to(&next).has_balloon()
+    }
+
+    fn present_size(&self, owner: &OwnerSettings) -> TargetSize {
+        TargetSize {
+            cpu: owner.cpu_size().unwrap_or_default(),
+            memory: owner.most_memory(),
+            host_cpus: self.node.cpus.unwrap_or(u32::MAX),
+        }
+    }
+
+    fn places(&self) -> StartNodes {
+        let mut here = self.node.for_start_of(self.id);
+        here.cpus = here.cpus.or(self.node.cpus);
+        StartNodes {
+            here,
+            others: Vec::new(),
+            memory: self.node.memory,
         }
     }
 }

@@ -1,22 +1,28 @@
-//! The part of the daemon that reads unmanaged guests once a minute, and keeps the verdicts about all guests.
+//! The part of the daemon that reads unmanaged guests every ten seconds, and keeps the verdicts about all guests.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use super::guest_agents::{add_needs, is_sampled};
+use super::guest_agents::{add_known_needs, add_needs, is_sampled};
 use super::past::identity;
 use super::verdicts::Verdicts;
 use vm_autoscale_history::{Recorder, Sample};
 use vm_autoscale_host::Job;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::report::NeedReport;
-use vm_autoscale_model::{Moment, Power, Resource, Settings, Snapshot, VmId};
+use vm_autoscale_model::{Mib, Moment, Power, Resource, Settings, Snapshot, VmId};
 use vm_autoscale_observe::{GuestReading, LocalGuest, Observer, Survey};
 use vm_autoscale_pve::guest_agent::GuestAgents;
 
-/// A survey begins this long before the end of a minute, so that its samples describe that minute.
-const BEFORE_MINUTE: Duration = Duration::from_secs(10);
+/// The time between two surveys, in milliseconds. They follow the clock, so that the samples of a minute add up to it. The
+/// history keeps the largest need of each minute, so a job of this length is in the peak.
+const SURVEY_EVERY_MS: i64 = 10_000;
+/// The shortest time between two surveys, over which the CPU usage is measured.
+const SHORTEST: Duration = Duration::from_secs(2);
+/// The guest agents are asked in one of this many surveys, because each visit leaves lines in the guest's log. The number
+/// does not divide a minute, so the visits meet each part of it in turn.
+const GUEST_AGENTS_EVERY: u64 = 7;
 
 /// Samples in parallel to the ticks. It starts no process.
 #[derive(Debug)]
@@ -24,11 +30,15 @@ pub struct Sampler {
     layout: Layout,
     /// `None` before the first survey.
     guest_agents: Option<GuestAgents>,
-    /// The minute of the last survey.
-    minute: Option<i64>,
+    /// The memory needs that the guest agents gave at their last visit.
+    by_guest_agents: BTreeMap<VmId, Mib>,
+    /// The number of surveys that have begun.
+    surveys: u64,
+    /// The ten seconds since 1970 in which the last survey began, and its start.
+    last: Option<(i64, Instant)>,
     /// `None` before the end of the first survey, and while one runs.
     survey: Option<Survey>,
-    surveying: Job<(Survey, Vec<GuestReading>)>,
+    surveying: Job<(Survey, Vec<GuestReading>, BTreeMap<VmId, Mib>)>,
     /// `history.all_guests` at the last tick.
     all_guests: bool,
     verdicts: Verdicts,
@@ -40,7 +50,9 @@ impl Sampler {
         Self {
             layout,
             guest_agents: None,
-            minute: None,
+            by_guest_agents: BTreeMap::new(),
+            surveys: 0,
+            last: None,
             survey: None,
             surveying: Job::default(),
             all_guests: true,
@@ -78,7 +90,7 @@ impl Sampler {
     pub fn tick(
         &mut self,
         snapshot: &Snapshot,
-        settings: &Settings,
+        settings: &Arc<Settings>,
         observer: &Observer,
         recorder: &mut Recorder,
     ) {
@@ -86,33 +98,39 @@ impl Sampler {
         if std::mem::replace(&mut self.all_guests, all_guests) != all_guests {
             self.verdicts = Verdicts::default();
         }
+        self.verdicts.follow_settings(settings);
         let is_unmanaged = |guest: &LocalGuest| !snapshot.vms.contains_key(&guest.id);
         let by_guest_agent =
             |guest: &LocalGuest| all_guests && is_sampled(guest, snapshot, settings);
         let is_surveyed =
             |guest: &LocalGuest| (all_guests && is_unmanaged(guest)) || by_guest_agent(guest);
-        if let Some((survey, mut readings)) = self.surveying.take_result() {
-            self.survey = Some(survey);
+        if let Some((survey, mut readings, by_guest_agents)) = self.surveying.take_result() {
+            (self.survey, self.by_guest_agents) = (Some(survey), by_guest_agents);
             readings.retain(|reading| is_surveyed(&reading.guest));
             for reading in &readings {
                 record(recorder, reading, is_unmanaged(&reading.guest), snapshot.at);
             }
-            self.verdicts.follow_survey(readings, snapshot);
+            self.verdicts
+                .follow_survey(readings, snapshot, self.surveys.is_multiple_of(6));
         }
         let guests = observer.local_guests();
         let guests = guests.filter(|guest| all_guests || !is_unmanaged(guest));
         let others = observer.running_others().map(|(_, vm)| vm.id).collect();
         (self.verdicts).tick(&self.layout, snapshot, guests.collect(), &others, recorder);
 
-        let minute = Some((snapshot.at + BEFORE_MINUTE).minute());
-        if self.minute != minute && self.surveying.is_idle() {
-            self.minute = minute;
-            let guests = observer.local_guests().filter(is_surveyed).collect();
+        let slot = snapshot.at.as_millis() / SURVEY_EVERY_MS;
+        let is_due = self
+            .last
+            .is_none_or(|(last, began)| last != slot && began.elapsed() >= SHORTEST);
+        if is_due && self.surveying.is_idle() {
+            self.last = Some((slot, Instant::now()));
             // The first survey gives no samples.
-            let allowed = observer
-                .local_guests()
-                .filter(|guest| self.survey.is_some() && by_guest_agent(guest));
-            let allowed = allowed.map(|guest| guest.id).collect();
+            let visits = self.surveys % GUEST_AGENTS_EVERY == 1;
+            self.surveys += 1;
+            let guests = observer.local_guests().filter(is_surveyed).collect();
+            let allowed = observer.local_guests().filter(by_guest_agent);
+            let allowed = BTreeSet::from_iter(allowed.map(|guest| guest.id));
+            let mut known = std::mem::take(&mut self.by_guest_agents);
             let agents = self
                 .guest_agents
                 .get_or_insert_with(|| GuestAgents::new(self.layout.clone(), snapshot.node.clone()))
@@ -121,8 +139,12 @@ impl Sampler {
                 (self.survey.take().unwrap_or_default(), self.layout.clone());
             self.surveying.start(async move {
                 let mut readings = survey.read(&layout, guests).await;
-                add_needs(&agents, &allowed, &mut readings).await;
-                (survey, readings)
+                if visits {
+                    known = add_needs(&agents, &allowed, &mut readings).await;
+                } else {
+                    add_known_needs(&known, &allowed, &mut readings);
+                }
+                (survey, readings, known)
             });
         }
     }

@@ -1,5 +1,6 @@
 //! Verdicts, sizes and commands for guests with a given past.
 
+mod floors;
 mod records;
 mod signs;
 
@@ -9,16 +10,17 @@ use std::time::Duration;
 use super::assess::Assessor;
 use super::node::NodeFacts;
 use super::past::Past;
-use vm_autoscale_history::NeedSpan;
+use vm_autoscale_history::{DailyPeak, NeedSpan};
 use vm_autoscale_model::report::SizeVerdict::{Fits, Idle, Oversized, Starved, Unknown};
 use vm_autoscale_model::report::{Evidence, GuestNeed, NeedReport, NoAdvice, Rightsized, Sign};
-use vm_autoscale_model::{Cores, Mib, Moment, OwnerSettings, Power};
+use vm_autoscale_model::{Cores, Mib, Moment, OwnerSettings, Power, Settings};
 use vm_autoscale_observe::{GuestReading, LocalGuest};
 use vm_autoscale_pve::VmConfig;
 
 const QUARTER: Duration = Duration::from_secs(900);
 const WEEK: u32 = 7 * 96;
-const PLAIN: &str = "cores: 4\nmemory: 8192\n";
+const PLAIN: &str = "cores: 4\nmemory: 8192\nostype: l26\n";
+const CONTAINER: &str = "cores: 2\nmemory: 8192\nrootfs: local:1\n";
 
 /// A guest that has needed the same for a week, and occupies all of its memory.
 struct Case {
@@ -28,6 +30,9 @@ struct Case {
     /// The signs of the memory.
     signs: Vec<Sign>,
     recorded_peak: Option<f64>,
+    /// The peaks of the memory before the samples.
+    earlier: Vec<DailyPeak>,
+    settings: Settings,
     rightsized: Option<Rightsized>,
     /// The owner's settings of a managed guest.
     owner: Option<OwnerSettings>,
@@ -57,6 +62,8 @@ fn case(config: &str, cores: f64, mib: u64) -> Case {
     Case {
         signs: Vec::new(),
         recorded_peak: None,
+        earlier: Vec::new(),
+        settings: Settings::default(),
         rightsized: None,
         owner: None,
         cpu_maximum: None,
@@ -86,9 +93,10 @@ impl Case {
             at: quarter(WEEK),
             node: "pve1".parse().unwrap(),
             facts,
+            settings: Arc::new(self.settings.clone()),
         };
         let [mut cpu, mut memory] = [self.cpu.clone(), self.memory.clone()].map(Past::of_samples);
-        cpu.maximum = self.cpu_maximum;
+        (cpu.maximum, memory.earlier) = (self.cpu_maximum, self.earlier.clone());
         (memory.signs, memory.recorded_peak) = (self.signs.clone(), self.recorded_peak);
         assessor.assess(&self.reading, self.owner.is_some(), [cpu, memory])
     }
@@ -194,14 +202,14 @@ fn one_reading_gives_an_estimate_and_no_smaller_fixed_size() {
 fn a_smaller_size_needs_a_week_and_a_larger_one_does_not() {
     let mut oversized = case(PLAIN, 1.5, 1000);
     let memory = oversized.assess().memory;
-    assert_eq!((memory.advised, memory.holds_from), (Some(1536.0), None));
+    assert_eq!((memory.advised, memory.holds_from), (Some(4096.0), None));
     assert_eq!(oversized.commands(), ["rightsize 101", "manage 101"]);
 
     oversized.memory.drain(..96);
     let memory = oversized.assess().memory;
     assert_eq!(
         (memory.size, memory.advised, memory.no_advice),
-        (Some(1536.0), None, Some(NoAdvice::TooEarly))
+        (Some(4096.0), None, Some(NoAdvice::TooEarly))
     );
     assert_eq!(memory.holds_from, Some(quarter(WEEK + 96)));
 
@@ -217,7 +225,7 @@ fn a_smaller_size_needs_a_week_and_a_larger_one_does_not() {
 }
 
 #[test]
-fn idle_cores_stay_and_a_container_lends_nothing() {
+fn idle_cores_and_the_limit_of_a_container_stay() {
     let idle = case("cores: 16\nmemory: 8192\n", 0.3, 5000);
     let (guest, cpu) = (idle.assess(), idle.assess().cpu);
     assert_eq!(
@@ -226,8 +234,12 @@ fn idle_cores_stay_and_a_container_lends_nothing() {
     );
     assert_eq!(cpu.no_advice, Some(NoAdvice::GainsNothing));
     assert_eq!(guest.next, []);
-    let container = case("cores: 2\nmemory: 8192\nrootfs: local:1\n", 0.5, 400);
-    assert_eq!(container.commands(), ["rightsize 101"]);
+    let container = case(CONTAINER, 0.5, 400).assess();
+    assert_eq!(
+        (container.verdict, container.memory.size, container.next),
+        (Fits, Some(8192.0), vec![])
+    );
+    assert_eq!(container.memory.no_advice, Some(NoAdvice::GainsNothing));
 }
 
 #[test]
@@ -235,7 +247,7 @@ fn a_managed_guest_is_judged_by_its_owners_size_and_its_maximum() {
     let mut lent = case(PLAIN, 1.5, 1000);
     lent.owner = Some(VmConfig::parse(PLAIN).owner_settings());
     lent.reading.memory = Some(Mib(2048));
-    assert_eq!(lent.assess().memory.advised, Some(1536.0));
+    assert_eq!(lent.assess().memory.advised, Some(4096.0));
 
     let mut nightly = case(PLAIN, 0.3, 5000);
     nightly.owner = lent.owner;
@@ -278,11 +290,11 @@ fn only_occupied_memory_is_freed_and_pinned_memory_not_live() {
         [guest.freed_mib.0, guest.freed_live_mib.0]
     };
     assert_eq!(freed(PLAIN, 1100), [0, 0]);
-    assert_eq!(freed(PLAIN, 5536), [4000, 4000]);
-    assert_eq!(freed(PLAIN, 9000), [6656, 6656]);
+    assert_eq!(freed(PLAIN, 5536), [1440, 1440]);
+    assert_eq!(freed(PLAIN, 9000), [4096, 4096]);
     assert_eq!(
         freed(&format!("{PLAIN}hostpci0: 0000:01:00\n"), 0),
-        [6656, 0]
+        [4096, 0]
     );
 }
 
@@ -330,17 +342,39 @@ fn a_nearly_full_container_is_offered_room() {
 }
 
 #[test]
+fn a_command_is_suggested_only_if_it_would_change_something() {
+    let windows = case("cores: 4\nmemory: 8192\nostype: win11\n", 4.0, 8100);
+    assert_eq!(windows.commands(), ["rightsize 101"]);
+    assert!(windows.assess().cpu.cannot_grow && windows.assess().memory.cannot_grow);
+    let pinned = case(&format!("{PLAIN}hostpci0: 0000:01:00\n"), 4.0, 8100);
+    assert_eq!(pinned.commands()[0], "manage 101 --cpu ..8 --prepare");
+
+    let mut without_tags = case(PLAIN, 1.5, 1000);
+    without_tags.settings.select.tags.clear();
+    assert_eq!(without_tags.commands(), ["rightsize 101"]);
+
+    for (pending, commands) in [
+        ("", &["prepare 101"][..]),
+        ("[PENDING]\ndelete: balloon\n", &[]),
+    ] {
+        let mut silent = case(&format!("{PLAIN}balloon: 0\n{pending}"), 1.5, 1000);
+        (silent.memory, silent.reading.memory_need) = (Vec::new(), Err("no balloon".to_owned()));
+        assert_eq!(silent.commands(), commands);
+    }
+}
+
+#[test]
 fn a_name_stays_text_and_the_totals_follow_the_guests() {
     let mut guest = case(PLAIN, 1.5, 1000).assess();
     guest.name = "=1,<script>".to_owned().into();
     let mut report = NeedReport::new(quarter(WEEK), guest.node.clone(), vec![guest]);
     let csv = super::csv(&report);
-    assert!(csv.ends_with("\r\npve1,101,qemu,\"'=1,<script>\",false,oversized,fits,4,1.5,4,samples,7,false,oversized,8192,1000,1536,samples,7,false,6656,6656\r\n"), "{csv}");
+    assert!(csv.ends_with("\r\npve1,101,qemu,\"'=1,<script>\",false,oversized,fits,4,1.5,4,samples,7,false,oversized,8192,1000,4096,samples,7,false,4096,4096\r\n"), "{csv}");
     report.notes.push("Run `<script>`.".to_owned());
     let page = super::page(&report).unwrap();
     assert!(page.contains("<kbd>&lt;script&gt;</kbd>") && !page.contains("<script"));
     assert_eq!(page.matches("<svg").count(), 2);
-    assert_eq!(report.totals.freed_mib, Mib(6656));
+    assert_eq!(report.totals.freed_mib, Mib(4096));
     report.retain(|_| false);
     assert_eq!(report.totals, Default::default());
 }

@@ -9,8 +9,8 @@ use super::past::Sources;
 use vm_autoscale_history::Recorder;
 use vm_autoscale_host::Job;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::report::{GuestNeed, NeedReport, SizeVerdict};
-use vm_autoscale_model::{Moment, Power, Resource, Snapshot, VmId};
+use vm_autoscale_model::report::{GuestNeed, NeedReport, SignKind, SizeVerdict};
+use vm_autoscale_model::{Moment, Power, Resource, Settings, Snapshot, VmId};
 use vm_autoscale_observe::{GuestReading, LocalGuest, Survey};
 use vm_autoscale_pve::VmConfig;
 
@@ -25,8 +25,8 @@ struct Basis {
     config: Option<Arc<VmConfig>>,
     managed: bool,
     runs: bool,
-    /// Whether a sign of shortage lasts, for CPU and memory.
-    short: [bool; 2],
+    /// The signs of shortage that last, for CPU and memory.
+    short: [Vec<SignKind>; 2],
 }
 
 impl Basis {
@@ -48,6 +48,8 @@ pub(crate) struct Verdicts {
     is_complete: bool,
     /// The last time at which a verdict or an advice changed.
     changed: Option<Moment>,
+    /// The settings of the last tick.
+    settings: Arc<Settings>,
     bases: BTreeMap<VmId, Basis>,
     /// The readings of the last survey that still describe their guests.
     readings: BTreeMap<VmId, GuestReading>,
@@ -75,8 +77,21 @@ impl Verdicts {
         self.changed
     }
 
-    /// Takes the `readings` of a survey, once a minute.
-    pub(crate) fn follow_survey(&mut self, readings: Vec<GuestReading>, snapshot: &Snapshot) {
+    /// Makes all guests due if `settings` are new, because these have the exclusions and the minimums.
+    pub(crate) fn follow_settings(&mut self, settings: &Arc<Settings>) {
+        if !Arc::ptr_eq(&self.settings, settings) {
+            self.settings = Arc::clone(settings);
+            self.is_all_due |= self.next_all.is_some();
+        }
+    }
+
+    /// Takes the `readings` of a survey. Once a minute, which `ends_minute` tells, the guests that are short become due.
+    pub(crate) fn follow_survey(
+        &mut self,
+        readings: Vec<GuestReading>,
+        snapshot: &Snapshot,
+        ends_minute: bool,
+    ) {
         // The recorder has judged the pressure, because it knows whether the guest has just shrunk.
         let calm = |reading| GuestReading {
             pressure: false,
@@ -105,7 +120,7 @@ impl Verdicts {
             let peak = guest.memory.peak.unwrap_or(0.0);
             let has_new_peak = need.is_some_and(|need| need.as_f64() > peak * NEW_PEAK);
             let is_full = (self.readings.get(&guest.vmid)).is_some_and(GuestReading::is_cpu_full);
-            if has_new_peak || is_full || guest.verdict == SizeVerdict::Starved {
+            if has_new_peak || (ends_minute && (is_full || guest.verdict == SizeVerdict::Starved)) {
                 self.due.insert(guest.vmid);
             }
         }
@@ -138,7 +153,7 @@ impl Verdicts {
                 config: guest.config.as_ref().ok().cloned(),
                 managed: view.is_some(),
                 runs: view.map_or(others.contains(&guest.id), |it| it.power == Power::Running),
-                short: signs(guest.id).map(|signs| !signs.is_empty()),
+                short: signs(guest.id).map(|signs| signs.iter().map(|sign| sign.kind).collect()),
             };
             self.compare(guest.id, basis);
         }
@@ -160,7 +175,7 @@ impl Verdicts {
         if !is_same_guest {
             self.readings.remove(&id);
         }
-        let was_short = before.map_or([false; 2], |it| it.short);
+        let was_short = before.map(|it| it.short.clone()).unwrap_or_default();
         let has_begun = self.report.is_some() || !self.assessing.is_idle();
         if was_short != basis.short || (!is_same_guest && has_begun) {
             self.due.insert(id);
@@ -185,10 +200,11 @@ impl Verdicts {
                 (None, None) => unread.push(guest),
             }
         }
+        let settings = Arc::clone(&self.settings);
         self.assessing.start(async move {
             readings.extend(Survey::default().read(&sources.layout, unread).await);
             (
-                from_readings(sources, readings, &managed, 1, drop).await,
+                from_readings(sources, settings, readings, &managed, 1, drop).await,
                 is_all,
             )
         });
@@ -212,7 +228,10 @@ impl Verdicts {
         let essence = |report: &NeedReport| {
             let of_guest = |guest: &GuestNeed| {
                 let needs = [&guest.cpu, &guest.memory].map(|it| (it.verdict, it.advised));
-                (guest.vmid, (guest.managed, needs, guest.rightsized))
+                (
+                    guest.vmid,
+                    (guest.managed, guest.excluded, needs, guest.rightsized),
+                )
             };
             BTreeMap::from_iter(report.guests.iter().map(of_guest))
         };

@@ -32,12 +32,19 @@ pub fn subject(report: &NeedReport) -> String {
 
 /// `1 starved, 9 oversized, 6 fit`.
 pub fn counts(report: &NeedReport) -> String {
-    let count = |verdict: &SizeVerdict| match (report.count(*verdict), verdict) {
+    let is_excluded = |guest: &&GuestNeed| guest.excluded && guest.verdict == SizeVerdict::Unknown;
+    let excluded = report.guests.iter().filter(is_excluded).count();
+    let number = |verdict: SizeVerdict| match verdict {
+        SizeVerdict::Unknown => report.count(verdict) - excluded,
+        _ => report.count(verdict),
+    };
+    let count = |verdict: &SizeVerdict| match (number(*verdict), verdict) {
         (0, _) => None,
         (count @ 2.., SizeVerdict::Fits) => Some(format!("{count} fit")),
         (count, _) => Some(format!("{count} {verdict}")),
     };
-    Vec::from_iter(SizeVerdict::VARIANTS.iter().filter_map(count)).join(", ")
+    let counts = SizeVerdict::VARIANTS.iter().filter_map(count);
+    Vec::from_iter(counts.chain((excluded > 0).then(|| format!("{excluded} excluded")))).join(", ")
 }
 
 /// The result against the present sizes.
@@ -64,10 +71,9 @@ pub fn summary(report: &NeedReport) -> Vec<String> {
             guest.kind, guest.vmid
         ))
     }));
-    let tight = report
-        .guests
-        .iter()
-        .filter(|guest| guest.verdict != SizeVerdict::Starved && is_tight(&guest.memory));
+    let tight = report.guests.iter().filter(|guest| {
+        guest.verdict != SizeVerdict::Starved && !guest.excluded && is_tight(&guest.memory)
+    });
     lines.extend(match Vec::from_iter(tight).as_slice() {
         [] => None,
         [guest] => Some(format!(
@@ -115,20 +121,20 @@ pub fn day(at: Moment) -> String {
 /// Whether the peak was just below the present size.
 fn is_tight(need: &ResourceNeed) -> bool {
     let both = need.peak.zip(need.has);
-    both.is_some_and(|(peak, has)| has * TIGHT < peak && peak <= has)
+    need.earlier_peak.is_none() && both.is_some_and(|(peak, has)| has * TIGHT < peak && peak <= has)
 }
 
 /// What a smaller size would really free.
 pub fn gain(freed: Mib, live: Mib) -> String {
     let how = match live {
         _ if freed == Mib::ZERO => {
-            return "That frees 0 GiB today: none of that memory is occupied yet.".to_owned();
+            return "That would free 0 GiB today: none of that memory is occupied yet.".to_owned();
         }
         Mib::ZERO => ", after a power cycle".to_owned(),
-        _ if live == freed => ". Managed VMs can lend all of it live".to_owned(),
-        _ => format!(". Managed VMs can lend {} live", gib(live)),
+        _ if live == freed => ", all of it live from managed VMs".to_owned(),
+        _ => format!(", {} of it live from managed VMs", gib(live)),
     };
-    format!("That frees {} of occupied memory{how}.", gib(freed))
+    format!("That would free {} of occupied memory{how}.", gib(freed))
 }
 
 /// `12.5 GiB`.
@@ -173,14 +179,19 @@ pub fn reasons(resource: Resource, need: &ResourceNeed) -> Vec<String> {
                     "try {}: a full guest hides how much more it needs",
                     amount(size)
                 )),
-                SizeVerdict::Starved => None,
-                _ if size != has => Some(format!(
-                    "{} would do as a fixed size, with headroom",
+                SizeVerdict::Starved if need.no_advice.is_none() => Some(
+                    "no larger size is recommended: it would only hold more page cache".to_owned(),
+                ),
+                SizeVerdict::Starved | SizeVerdict::Unknown => None,
+                SizeVerdict::Oversized if need.least < Some(size) => Some(format!(
+                    "recommended: {}, because one cut takes at most half",
                     amount(size)
                 )),
+                _ if size != has => Some(format!("recommended: {}, with headroom", amount(size))),
                 _ if is_tight(need) => Some("little headroom is left at the peak".to_owned()),
                 _ => None,
             });
+            lines.extend(floors(resource, need));
             if need.may_be_cache && size > has {
                 lines.push(
                     "has almost no page cache: if ZFS or a database caches in the guest,"
@@ -197,6 +208,26 @@ pub fn reasons(resource: Resource, need: &ResourceNeed) -> Vec<String> {
     }
     lines.extend(need.missing.iter().cloned());
     lines
+}
+
+/// The minimum and the earlier peak, where they keep the size above the recent peak with headroom.
+pub fn floors(resource: Resource, need: &ResourceNeed) -> Vec<String> {
+    let minimum = need
+        .minimum
+        .map(|size| format!("its {}.min is {}", resource.key(), resource.amount(size)));
+    let earlier = need
+        .earlier_peak
+        .filter(|earlier| Some(earlier.size_without) < need.least);
+    let earlier = earlier
+        .filter(|_| resource == Resource::Memory)
+        .map(|earlier| {
+            let size = resource.amount(earlier.size_without);
+            format!(
+                "if the peak of {} is obsolete, set {size} in Proxmox VE",
+                day(earlier.at)
+            )
+        });
+    minimum.into_iter().chain(earlier).collect()
 }
 
 /// A sign of shortage, with the size at which it showed.
@@ -227,10 +258,20 @@ pub fn no_advice(resource: Resource, need: &ResourceNeed) -> Option<String> {
             "provisional until {}: a smaller size needs a week of evidence",
             day(need.holds_from?)
         ),
+        NoAdvice::WasShort if need.unseen_kills.is_some() => format!(
+            "no cut is recommended: {} since the guest started",
+            counted(
+                usize::try_from(need.unseen_kills?).unwrap_or(usize::MAX),
+                "OOM kill"
+            )
+        ),
         NoAdvice::WasShort => {
             let sizes = need.signs.iter().map(|sign| sign.size);
             let size = resource.amount(sizes.reduce(f64::max).or(need.has)?);
             format!("no smaller size is advised: the guest was short at {size}")
+        }
+        NoAdvice::GainsNothing if resource == Resource::Memory => {
+            "no cut is recommended: a container's unused limit costs nothing".to_owned()
         }
         NoAdvice::GainsNothing => "no cut is advised: idle cores cost the node nothing".to_owned(),
         NoAdvice::Staged => "the new size waits for a power cycle".to_owned(),
@@ -249,6 +290,9 @@ fn peak_and_evidence(resource: Resource, peak: f64, need: &ResourceNeed) -> Stri
     } else {
         ""
     };
+    if let Some(earlier) = need.earlier_peak {
+        return format!("peak {peak}{cache} on {}", day(earlier.at));
+    }
     match need.evidence {
         Some(Evidence::Records) => format!("peak {peak} in {time} of Proxmox VE's records"),
         Some(Evidence::Samples) => format!("peak {peak}{cache} in {time} of samples"),
@@ -267,6 +311,11 @@ pub(crate) fn time(days: f64) -> String {
 /// What the node would gain from one guest, and what waits for its power cycle.
 pub fn remarks(guest: &GuestNeed) -> Vec<String> {
     let mut lines = Vec::new();
+    if guest.excluded {
+        lines.push(
+            "select.exclude or the tag no-autoscale excludes it, so it gets no advice.".to_owned(),
+        );
+    }
     if guest.excess() > Mib::ZERO {
         lines.push(format!("The guest could give up {}.", gib(guest.excess())));
         lines.push(match (guest.kind, guest.freed_mib) {

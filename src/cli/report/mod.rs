@@ -5,6 +5,7 @@ mod text;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use super::output::OutputFormat;
 use super::progress::Progress;
@@ -20,11 +21,12 @@ use vm_autoscale_observe::LocalGuest;
 use vm_autoscale_pve::{Datacenter, Members, node_name, ssh};
 use vm_autoscale_report::{csv, page, reads_guest_agent, this_node, words};
 
-/// Show which guests are starved or oversized, and the sizes that would do
+/// Show which guests are starved or oversized, and their recommended sizes
 ///
 /// Covers all VMs and containers of the node, managed or not, and changes nothing. With one guest, it gives the reasons
 /// and the next command. CPU comes from up to 30 days of the records of Proxmox VE. Memory, without page cache, comes from
-/// the samples of the agent, or else from a present reading. A smaller size needs a week of samples. With --cluster, it also
+/// the samples of the agent, or else from a present reading. A smaller size needs a week of samples, and stays above every
+/// peak in the history and every minimum. Containers get no smaller limit, and excluded guests no advice. With --cluster, it also
 /// says whether the cluster can lose a node. The exit code is 3 if a guest is starved or a node does not answer.
 #[derive(Debug, Default, clap::Args)]
 pub(super) struct Args {
@@ -107,7 +109,7 @@ pub(super) fn make(
         .iter()
         .map(|guest| LocalGuest::read(layout, &node, guest.id, guest.kind));
     let guests: Vec<LocalGuest> = guests.collect();
-    let settings = read_active_settings(layout).ok();
+    let settings = read_active_settings(layout).ok().map(Arc::new);
     let managed = settings
         .as_ref()
         .map(|settings| managed(layout, settings, &guests))
@@ -126,9 +128,16 @@ pub(super) fn make(
         .map(|guest| guest.id)
         .collect();
     let progress = Progress::new(guests.len(), "guest");
-    let here = this_node(layout, &node, guests, &managed, &by_guest_agent, |done| {
-        progress.show(done)
-    });
+    let rules = settings.clone().unwrap_or_default();
+    let here = this_node(
+        layout,
+        &node,
+        rules,
+        guests,
+        &managed,
+        &by_guest_agent,
+        |done| progress.show(done),
+    );
     let (mut report, answers) = block_on(async {
         tokio::join!(
             here,
@@ -138,7 +147,7 @@ pub(super) fn make(
     progress.end();
     report
         .notes
-        .extend(sampling_note(layout, &node, settings.as_ref(), &report));
+        .extend(sampling_note(layout, &node, settings.as_deref(), &report));
     for (node, answer) in answers {
         match answer {
             Ok(mut other) => {
@@ -180,7 +189,7 @@ fn sampling_note(
     let is_thin = report.guests.iter().any(|guest| guest.memory.provisional);
     Some(match settings {
         None => format!(
-            "The settings of {node} cannot be read, so no guest is marked as managed: see `vm-autoscale check-config`."
+            "The settings of {node} cannot be read, so the report lacks their opt-ins, exclusions and minimums: see `vm-autoscale check-config`."
         ),
         Some(_) if !is_thin => return None,
         Some(settings) if !settings.history.all_guests => {

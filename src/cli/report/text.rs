@@ -28,7 +28,7 @@ pub(super) fn all_guests(report: &NeedReport, width: usize) -> String {
     );
     text += &lines(words::summary(report));
     text += &format!("\n{}\n", table(report, width));
-    text += "SIZE would do as a fixed size. Memory is counted without page cache.\n";
+    text += "SIZE is the recommended size. Memory is counted without page cache.\n";
     text += "EVIDENCE: days of samples or of Proxmox VE's records (rrd), or one reading.\n";
     let needs = || report.guests.iter().flat_map(|it| [&it.cpu, &it.memory]);
     if needs().any(is_estimate) {
@@ -48,7 +48,7 @@ pub(super) fn all_guests(report: &NeedReport, width: usize) -> String {
     };
     text += &lines(words::gaps(report));
     if needs().any(|need| need.advised.is_some()) {
-        text += &format!("Set the sizes that would do: `vm-autoscale rightsize --all{cluster}`\n");
+        text += &format!("Set the recommended sizes: `vm-autoscale rightsize --all{cluster}`\n");
     }
     text + &format!(
         "Reasons and the next command: `vm-autoscale report {}{cluster}`\n",
@@ -62,7 +62,8 @@ pub(super) fn one_guest(report: &NeedReport, guest: &GuestNeed) -> String {
     let managed = if guest.managed { ", managed" } else { "" };
     let mut text = format!(
         "{BOLD}{title}{BOLD:#} on {}{managed}: {colour}{}{colour:#}\n",
-        guest.node, guest.verdict
+        guest.node,
+        guest.verdict_word()
     );
     text += &lines(words::remarks(guest));
     for resource in Resource::ALL {
@@ -70,7 +71,11 @@ pub(super) fn one_guest(report: &NeedReport, guest: &GuestNeed) -> String {
         let head = format!(
             "{:<8}{}  {}",
             resource.to_string(),
-            need.verdict,
+            if guest.excluded {
+                String::new()
+            } else {
+                need.verdict.to_string()
+            },
             sparkline(need)
         );
         text += &format!("\n{}\n", head.trim_end());
@@ -135,7 +140,7 @@ impl Row {
                 guest.node.to_string(),
             ],
             name: guest.name.to_string(),
-            verdict: (guest.verdict.to_string(), style(guest.verdict)),
+            verdict: (guest.verdict_word(), style(guest.verdict)),
             figures: [
                 sizes(guest, Resource::Cpu),
                 memory,

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use super::{Args, RightsizedGuest, RightsizedGuests, has_idle_cores};
+use super::{Args, RightsizedGuest, RightsizedGuests, gains_nothing};
 use crate::cli::prepare::text::power_cycle_due;
 use crate::cli::table::{Table, terminal_width};
 use crate::cli::words::{number, ranges};
 use vm_autoscale_model::present::counted;
 use vm_autoscale_model::report::{GuestNeed, Resized};
-use vm_autoscale_model::{Mib, Resource, VmId};
+use vm_autoscale_model::{GuestKind, Mib, Resource, VmId};
 use vm_autoscale_report::words;
 
 /// `notes` are those of the report.
@@ -34,7 +34,7 @@ fn table(args: &Args, guests: &[&RightsizedGuest]) -> String {
         ("NAME", 12),
         ("CORES", 9),
         ("GiB", 13),
-        ("FREED", of_report(6)),
+        ("FREES", of_report(6)),
         ("WHEN", 22),
         ("EVIDENCE", of_report(usize::MAX)),
     ];
@@ -89,6 +89,9 @@ fn evidence(resource: Resource, guest: &GuestNeed) -> String {
         Resource::Cpu => format!("{} cores", words::number(resource, peak)),
         Resource::Memory => words::gib(Mib::from_f64(peak)),
     };
+    if let Some(earlier) = need.earlier_peak {
+        return format!("peak {peak} on {}", words::day(earlier.at));
+    }
     match need.days as usize {
         0 => format!("peak {peak} in less than a day"),
         days => format!("peak {peak} in {}", counted(days, "day")),
@@ -130,10 +133,24 @@ fn summary(args: &Args, result: &RightsizedGuests, changed: &[&RightsizedGuest])
     text += ".\n";
     let freed: Mib = changed.iter().map(|guest| guest.freed_mib).sum();
     if freed > Mib::ZERO {
-        text += &format!("That frees {} of occupied memory.\n", words::gib(freed));
+        text += &format!(
+            "That will free {} of occupied memory, after the power cycles.\n",
+            words::gib(freed)
+        );
+    }
+    let is_cut = |guest: &&RightsizedGuest| guest.set.memory.is_some_and(|it| it.to < it.from);
+    if !args.undo
+        && changed
+            .iter()
+            .any(|guest| guest.set.kind == GuestKind::Qemu && is_cut(guest))
+    {
+        text += "Java, Node.js and databases size their heaps and buffers by the total memory, and\n\
+                 may not start with less. To protect such a VM, set memory.min or the tag no-autoscale.\n";
     }
     let needs = result.guests.iter().filter_map(|it| it.evidence.as_ref());
-    let idle = needs.filter(|need| has_idle_cores(&need.cpu)).count();
+    let idle = needs
+        .filter(|need| need.kind == GuestKind::Qemu && gains_nothing(&need.cpu))
+        .count();
     if idle > 0 && !args.idle_cores && !args.yes {
         text += &format!(
             "Idle cores cost the node nothing; --idle-cores takes them from {}.\n",

@@ -159,3 +159,22 @@ fn long_names_keep_the_end_that_tells_them_apart() {
         "{text}"
     );
 }
+
+#[test]
+fn guests_that_wait_for_a_power_cycle_or_a_command_are_listed_also_without_a_managed_one() {
+    let mut state = state();
+    let ids = [301, 302, 303].map(|id| VmId::try_from(id).unwrap());
+    state.power_cycles = ids.to_vec();
+    state.reduced_copies = vec![ReducedCopy {
+        vmid: ids[0],
+        command: "qm set 301 --delete balloon".to_owned(),
+    }];
+    state.vms[0].pending = vec!["cores".to_owned()];
+    assert!(plain(&state, 80).contains("too): 101 301 302 303\n"));
+    state.vms.clear();
+    let text = plain(&state, 80);
+    assert!(
+        text.contains("too): 301 302 303\n") && text.contains("\n  qm set 301 --delete balloon\n"),
+        "{text}"
+    );
+}

@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 
 use vm_autoscale_backtest::trace::{Demand, Trace};
-use vm_autoscale_model::{GuestKind, Resource, sufficient_size};
+use vm_autoscale_model::{
+    GuestKind, Mib, Resource, is_worth_a_cut, least_after_one_cut, sufficient_size,
+};
 
 use crate::lab::sets;
 
@@ -56,7 +58,7 @@ impl Score {
 
 /// The size from `demand` up to `middle`, and the share of the rest in which that size is too small.
 fn size_and_shortage(resource: Resource, demand: &Demand, middle: i64) -> (f64, f64) {
-    let (first, second): (Vec<_>, Vec<_>) = demand.pieces().partition(|piece| piece.end <= middle);
+    let first = demand.pieces().filter(|piece| piece.end <= middle);
     // The records of a node have one value a minute.
     let mut minutes: BTreeMap<i64, Vec<f64>> = BTreeMap::new();
     for piece in first {
@@ -68,9 +70,16 @@ fn size_and_shortage(resource: Resource, demand: &Demand, middle: i64) -> (f64, 
     let mean = |values: &Vec<f64>| values.iter().sum::<f64>() / values.len() as f64;
     let peak = minutes.values().map(mean).fold(0.0, f64::max);
     let size = sufficient_size(GuestKind::Qemu, resource.amount(peak)).value();
-    let short = second.iter().filter(|piece| piece.value > size);
+    (size, shortage(demand, middle, size))
+}
+
+/// The part of the time after `middle` in which `demand` is above `size`.
+fn shortage(demand: &Demand, middle: i64, size: f64) -> f64 {
+    let short = demand
+        .pieces()
+        .filter(|piece| piece.end > middle && piece.value > size);
     let short: i64 = short.map(|piece| piece.end - piece.start).sum();
-    (size, short as f64 / (demand.end() - middle) as f64)
+    short as f64 / (demand.end() - middle) as f64
 }
 
 #[test]
@@ -128,5 +137,41 @@ fn a_week_of_evidence_gives_more_good_sizes_than_a_day() {
     for resource in Resource::ALL {
         let [(of_a_day, _), (of_a_week, all)] = [1, 7].map(|days| good(resource, days, SHORT));
         assert!(all >= 20 && of_a_week > of_a_day && of_a_week * 100 >= all * 85);
+    }
+}
+
+#[test]
+#[ignore = "needs the public traces"]
+fn one_cut_after_a_week_is_safe_and_frees_memory() {
+    let sets = sets::read_sets(&sets::folder().unwrap()).unwrap();
+    let traces = sets.iter().flat_map(|set| &set.traces);
+    let traces = traces.filter(|trace| trace.cpu.end() >= 12 * DAY_MS);
+    let demands = Vec::from_iter(traces.filter_map(|trace| trace.memory.as_ref()));
+    println!("configured   cut to                  cut  good  never short  less memory");
+    // The traces have no configured size, so each VM gets a multiple of its highest need.
+    for multiple in [1.5, 2.0, 4.0, 8.0] {
+        for (name, takes_half) in [("peak with headroom", false), ("recommended size", true)] {
+            let (mut cut, mut good, mut never, mut all, mut freed) = (0, 0, 0, 0.0, 0.0);
+            for demand in &demands {
+                let configured = (demand.peak() * multiple).ceil();
+                let (mut size, _) = size_and_shortage(Resource::Memory, demand, 7 * DAY_MS);
+                if takes_half {
+                    size = size.max(least_after_one_cut(Mib::from_f64(configured)).as_f64());
+                }
+                if !is_worth_a_cut(Resource::Memory, configured, size) {
+                    size = configured;
+                }
+                let short = shortage(demand, 7 * DAY_MS, size);
+                cut += usize::from(size < configured);
+                good += usize::from(short <= SHORT);
+                never += usize::from(short == 0.0);
+                (all, freed) = (all + configured, freed + configured - size);
+            }
+            let less = 100.0 * freed / all;
+            println!("{multiple:>3} x peak   {name:<22}{cut:>5}{good:>6}{never:>13}{less:>11.0} %");
+            if takes_half && multiple >= 2.0 {
+                assert!(demands.len() >= 20 && never == demands.len() && less > 10.0);
+            }
+        }
     }
 }

@@ -80,9 +80,7 @@ async fn of_node(call: Call, query: EventQuery) -> ApiResult {
         }
     };
     let viewer = call.viewer().await?;
-    for event in &mut found {
-        visible::restrict_event(event, &viewer);
-    }
+    found.retain_mut(|event| visible::restrict_event(event, &viewer));
     data(&events::with_texts(&found))
 }
 

@@ -19,7 +19,7 @@ use crate::response::{ApiResponse, ApiResult, EVENT_STREAM, unavailable};
 use crate::route::{Needs, Output, Route};
 use crate::visible;
 use vm_autoscale_host::clock;
-use vm_autoscale_model::{Event, Moment, VmId};
+use vm_autoscale_model::{Event, Moment, Subject, Viewer, VmId};
 use vm_autoscale_record::events::{self, EventCursor};
 
 /// The interval of the comments that keep an idle connection alive.
@@ -147,22 +147,26 @@ async fn send_visible(
         // An incomplete line is not an event.
         if let Some(kind) = event["event"].as_str().filter(|_| is_visible) {
             let line = match (&event["vm"], &visible) {
-                (Value::Null, Some(_)) => without_hidden_vms(call, line).await?,
-                _ => line,
+                (Value::Null, Some(_)) => without_hidden_vms(line, &call.viewer().await.ok()?),
+                _ => Some(line),
             };
-            send(out, format!("id: {place}\nevent: {kind}\ndata: {line}\n\n")).await?;
+            if let Some(line) = line {
+                send(out, format!("id: {place}\nevent: {kind}\ndata: {line}\n\n")).await?;
+            }
         }
     }
     Some(())
 }
 
-/// The event of the node in `line`, without texts about guests that the caller may not see. `None` if this is unknown.
-async fn without_hidden_vms(call: &Call, line: String) -> Option<String> {
+/// The event of the node in `line`, without texts about guests that `viewer` may not see. `None` if it must be left out.
+fn without_hidden_vms(line: String, viewer: &Viewer) -> Option<String> {
     let Ok(event) = serde_json::from_str::<Event>(&line) else {
-        return Some(line);
+        return viewer.sees(&Subject::Unknown).then_some(line);
     };
     let mut limited = event.clone();
-    visible::restrict_event(&mut limited, &call.viewer().await.ok()?);
+    if !visible::restrict_event(&mut limited, viewer) {
+        return None;
+    }
     if limited == event {
         return Some(line);
     }

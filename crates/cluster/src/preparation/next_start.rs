@@ -248,6 +248,42 @@ impl OwnedConfig {
         conflicts.into_iter().flatten().collect()
     }
 
+    /// Whether `prepare` has given memory hotplug to a VM whose configured `balloon` is below its memory, as 0.2.0 did. Only
+    /// the running guest shows whether it survives that.
+    ///
+    /// # Errors
+    /// The record cannot be read.
+    pub(crate) fn has_modules_below_balloon(
+        &self,
+        files: &impl SharedFiles,
+    ) -> Result<bool, FilesError> {
+        let record = self.preparation(files)?;
+        let before = record
+            .changes
+            .options
+            .get("hotplug")
+            .map(|it| it.before.as_deref().unwrap_or_default());
+        let is_added = before.is_some_and(|before| !before.contains("memory"))
+            && self.has_staged(&record, "hotplug");
+        let owners = self.config.next_of_owner(&self.owner);
+        Ok(is_added && owners.memory_given() < owners.memory)
+    }
+
+    /// Whether a value of `prepare`, `rightsize`, an undo or a repair waits for a power cycle.
+    ///
+    /// # Errors
+    /// The record cannot be read.
+    pub(crate) fn waits_for_power_cycle(
+        &self,
+        files: &impl SharedFiles,
+    ) -> Result<bool, FilesError> {
+        let record = self.preparation(files)?;
+        let is_prepared = |name: &String| {
+            self.has_staged(&record, name) || (name == "args" && record.changes.deflate_on_oom)
+        };
+        Ok(self.config.pending.iter().any(is_prepared) || !self.own_pending(files)?.is_empty())
+    }
+
     /// Makes the repairs of [`Self::next_start`], and returns them. They change nothing in a guest that `runs`. The caller has
     /// held the VM's lock since [`Self::read`].
     ///

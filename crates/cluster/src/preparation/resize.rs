@@ -14,7 +14,7 @@ use crate::files::{FilesError, SharedFiles, facts_path};
 use vm_autoscale_host::clock;
 use vm_autoscale_model::report::{Resized, Rightsized};
 use vm_autoscale_model::{
-    Amount, GuestKind, NodeName, OwnerSettings, Resource, Setting, SizeOption, VmId,
+    Amount, GuestKind, Identity, NodeName, OwnerSettings, Resource, Setting, SizeOption, VmId,
 };
 use vm_autoscale_pve::advice::resize::{self as rules, size_of};
 use vm_autoscale_pve::config_file::ConfigLines;
@@ -97,23 +97,54 @@ pub fn rightsized(
         Some(_) => VmFacts::find(files, node, vm, &text)?,
         None => None,
     };
-    let guest = OwnedConfig::new(node, vm, text, facts);
-    let record = guest.preparation(files)?;
-    let steps = Resource::ALL.map(|resource| guest.last_step(&record, resource));
-    let Some(at) = steps.iter().flatten().map(|step| step.at).max() else {
-        return Ok(None);
-    };
-    let [cpu, memory] = steps.map(|step| {
-        step.map(|step| Resized {
-            from: step.from.value(),
-            to: step.to.value(),
-            staged: guest.is_staged(&record, step.to.resource()),
-        })
-    });
-    Ok(Some(Rightsized { at, cpu, memory }))
+    Ok(OwnedConfig::new(node, vm, text, facts).rightsized(files)?)
 }
 
 impl OwnedConfig {
+    /// What `rightsize` has changed in the guest, and its undo would take back.
+    ///
+    /// # Errors
+    /// The record cannot be read.
+    pub fn rightsized(&self, files: &impl SharedFiles) -> Result<Option<Rightsized>, FilesError> {
+        let record = self.preparation(files)?;
+        let steps = Resource::ALL.map(|resource| self.last_step(&record, resource));
+        let at = steps.iter().flatten().map(|step| step.at).max();
+        let [cpu, memory] = steps.map(|step| {
+            step.map(|step| Resized {
+                from: step.from.value(),
+                to: step.to.value(),
+                staged: self.is_staged(&record, step.to.resource()),
+            })
+        });
+        Ok(at.map(|at| Rightsized { at, cpu, memory }))
+    }
+
+    /// The reason why a change of `resource` cannot be undone, if its record has another identity than the guest, and the
+    /// guest still has that size. A new network card gives a container a new identity, as a reused VMID does.
+    fn lost_undo(
+        &self,
+        files: &impl SharedFiles,
+        resource: Resource,
+    ) -> Result<Option<String>, FilesError> {
+        let record = Record::read(files, self.vm)?;
+        let has_uids = record.uid.is_some() && self.config.uid.is_some();
+        let is_same = Identity::new(&record.uuid, &record.uid).can_be(self.config.identity());
+        let [_, size] = self.sizes(resource);
+        let step = record
+            .size_change(resource)
+            .filter(|step| Some(step.to) == size);
+        let identifier = match self.config.kind() {
+            GuestKind::Qemu => "UUID",
+            GuestKind::Lxc => "MAC address",
+        };
+        Ok(step.filter(|_| !is_same && !has_uids).map(|step| {
+            format!(
+                "its {identifier} has changed since rightsize, so it can be another guest; if it is the same one, set {} in Proxmox VE",
+                step.from
+            )
+        }))
+    }
+
     /// Makes `record` describe the preparation at the size that the guest has. A rollback, or a revert of pending values,
     /// can have brought back the values from the other side of a change.
     pub(super) fn follow_rollback(&self, record: &mut Record) {
@@ -238,6 +269,11 @@ impl OwnedConfig {
         order: Resize,
         limits: &ResizeLimits,
     ) -> Result<ResizeOutcome, FilesError> {
+        if let Resize::Undo(resource) = order
+            && let Some(why) = self.lost_undo(files, resource)?
+        {
+            return Ok(ResizeOutcome::LeftOut(why));
+        }
         let (stored, prepared) = (self.record(files)?, self.preparation(files)?);
         let planned = self.plan(stored, &prepared, order, limits);
         Ok(planned.unwrap_or_else(ResizeOutcome::LeftOut))

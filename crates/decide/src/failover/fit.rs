@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 
 use vm_autoscale_model::failover::{Boot, FailoverAnswer, GuestFacts, Takeover};
-use vm_autoscale_model::{Amount, GuestKind, Mib, sufficient_size};
+use vm_autoscale_model::{Amount, GuestKind, Mib, least_after_one_cut, sufficient_size};
 
 /// The memory of a QEMU process beside that of its guest.
 const QEMU: Mib = Mib(192);
@@ -77,9 +77,10 @@ impl<'a> Share<'a> {
         })
     }
 
-    /// The share at the size that would do; `None` if that is unknown or no smaller.
+    /// The share after one `rightsize`; `None` if the size is unknown or no smaller, and for a container.
     fn made_smaller(self) -> Option<Self> {
-        let size = sufficient(self.guest)? + overhead(self.guest);
+        let size = sufficient(self.guest).filter(|_| self.guest.kind == GuestKind::Qemu)?;
+        let size = size.max(least_after_one_cut(self.guest.size)) + overhead(self.guest);
         (size < self.size).then(|| Self {
             size,
             least: self.least.min(size),

@@ -138,7 +138,7 @@ fn guests_that_cannot_give_way_are_to_be_made_smaller() {
             answer.opt_in.len(),
             answer.make_smaller.len()
         ),
-        (No, 0, 6)
+        (No, 0, 8)
     );
     assert_eq!(answer.still_lacks_mib, Mib::ZERO);
     facts.guests.iter_mut().for_each(|it| it.peak = None);

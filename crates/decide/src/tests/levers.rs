@@ -326,18 +326,18 @@ fn a_balloon_takes_nothing_for_memory_that_the_guest_has_not_online() {
 }
 
 #[test]
-fn page_cache_and_faults_without_shortage_do_not_grow_memory() {
-    let mut vm = vm(101);
-    vm.memory.need = memory_need(1500).map(|mut need| {
-        (need.pressure, need.available) = (true, Some(Mib(2596)));
-        need
-    });
-    let plan = Story::with_vms([vm]).tick();
-    assert!(
-        plan.changes.iter().all(|c| c.lever != Lever::Balloon),
-        "{:?}",
-        plan.changes
-    );
+fn a_guest_with_much_page_cache_grows_only_under_memory_pressure() {
+    // `PressureGauge` has already ruled out the faults of ordinary work.
+    for pressure in [false, true] {
+        let mut vm = vm(101);
+        vm.memory.need = memory_need(1500).map(|mut need| {
+            (need.pressure, need.available) = (pressure, Some(Mib(2596)));
+            need
+        });
+        let plan = Story::with_vms([vm]).tick();
+        let grows = plan.changes.iter().any(|c| c.lever == Lever::Balloon);
+        assert_eq!(grows, pressure, "{:?}", plan.changes);
+    }
 }
 
 /// VM 101 with `vcpus` and with a CPU limit of three cores that its owner set.

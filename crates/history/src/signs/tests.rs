@@ -145,3 +145,40 @@ fn the_samples_of_each_release_stay_whole_when_signs_are_added() {
         assert_eq!(read(), (needs, 2), "{release}");
     }
 }
+
+#[test]
+fn every_kind_of_sign_lasts() {
+    let mut story = Story::new();
+    story.read(0, 1024.0, SignKind::VARIANTS);
+    let lasting = story.episodes.lasting(guest("a").vmid, MEMORY);
+    assert_eq!(
+        Vec::from_iter(lasting.iter().map(|sign| sign.kind)),
+        SignKind::VARIANTS
+    );
+}
+
+#[test]
+fn pressure_of_an_earlier_release_counts_only_on_a_day_with_little_available_memory() {
+    for (name, need, counts) in [
+        (UNCHECKED_PRESSURE, 2000.0, false),
+        (UNCHECKED_PRESSURE, 7800.0, true),
+        (stored_name(SignKind::Pressure), 2000.0, true),
+    ] {
+        let mut story = Story::new();
+        let path = story.directory.path().join(crate::FILE);
+        let sample = crate::Sample::for_guest(guest("a"), None, Some([need, 8192.0]));
+        let minutes = std::iter::repeat_n((1, vec![sample]), 3);
+        crate::write_past(&path, Mib(64), at(0), minutes).unwrap();
+        story.read(60, 8192.0, &[SignKind::Pressure]);
+        let store = Store::open(&path, 0).unwrap();
+        store
+            .db
+            .execute("UPDATE sign SET kind = ?1", [name])
+            .unwrap();
+        assert_eq!(
+            story.stored("a", 600).len(),
+            usize::from(counts),
+            "{name}, {need} MiB"
+        );
+    }
+}

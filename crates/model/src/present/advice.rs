@@ -32,6 +32,11 @@ pub fn advice(event: &Event) -> String {
             format!("`vm-autoscale explain {vm}` shows the limit.")
         }
         EventKind::BreakerOpened { .. } => format!("`vm-autoscale doctor {vm}` shows the obstacle."),
+        EventKind::Degraded { what: Problem::Killed(_), .. } if event.vm.as_ref().is_some_and(|vm| vm.kind == GuestKind::Lxc) => {
+            "move a guest to another node or give this node swap, then check the services of the container. `journalctl -k` \
+             names the process."
+                .to_owned()
+        }
         EventKind::Degraded { what: Problem::Killed(_), .. } => "move a VM to another node or give this node swap, then start the \
              killed VM. `journalctl -k` has the report of the OOM killer."
             .to_owned(),

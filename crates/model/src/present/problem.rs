@@ -66,6 +66,15 @@ pub fn killed_vm(name: &VmName, at: Moment, is_certain: bool) -> String {
     }
 }
 
+/// A kill by the node's OOM killer in a container that was below its own limit.
+pub fn killed_in_container(name: &VmName, at: Moment) -> String {
+    let container = match name.as_str() {
+        "" => "this container",
+        name => name,
+    };
+    format!("the node ran out of memory at {at}, and its OOM killer ended a process in {container}")
+}
+
 /// An OOM kill in the control group of a VM, after which no VM was seen to stop.
 pub fn killed_process(at: Moment) -> String {
     format!(
@@ -172,6 +181,12 @@ impl Verdict {
         );
         if is_at_ceiling && matches!(self.lever, Some(Lever::Cores | Lever::Limit)) {
             return "the node has no more capacity".to_owned();
+        }
+        if assessed.is_some_and(|guest| guest.resource(self.resource).cannot_grow) {
+            return format!(
+                "`vm-autoscale rightsize {}` shows a larger fixed size",
+                self.vm
+            );
         }
         let assessed = assessed.filter(|guest| guest.resource(self.resource).grow_to.is_some());
         let command = assessed

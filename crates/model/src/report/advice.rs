@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{GuestNeed, ResourceNeed, SizeVerdict, is_full};
-use crate::{Amount, GuestKind, Mib, Moment, Resource, VmId};
+use crate::{Amount, Cores, GuestKind, Mib, Moment, OwnerSettings, Resource, VmId};
 
 /// The evidence that a smaller size needs. A day misses the peaks of the other days of the week.
 pub const EVIDENCE_FOR_LESS: Duration = Duration::from_secs(7 * 86_400);
@@ -21,7 +21,7 @@ pub enum NoAdvice {
     TooEarly,
     /// The peak would allow a smaller size, but the guest was short.
     WasShort,
-    /// Fewer cores would do, but idle cores cost the node nothing.
+    /// A smaller size would be enough, but idle cores and the unused memory limit of a container cost the node nothing.
     GainsNothing,
     /// `rightsize` has staged a size that would do.
     Staged,
@@ -65,6 +65,24 @@ impl Rightsized {
     /// Whether a new size waits for a power cycle.
     pub fn is_staged(&self) -> bool {
         self.cpu.iter().chain(&self.memory).any(|it| it.staged)
+    }
+}
+
+impl OwnerSettings {
+    /// These settings with the sizes from before the cuts in `done`. A minimum that is a percentage refers to them, so that
+    /// one cut does not permit the next.
+    #[must_use]
+    pub fn before(mut self, done: Option<Rightsized>) -> Self {
+        let earlier = |resource| Some(done?.resource(resource)?.from);
+        let memory = earlier(Resource::Memory).map(Mib::from_f64);
+        if let Some(memory) = memory.filter(|memory| *memory > self.most_memory()) {
+            (self.memory, self.balloon) = (memory, None);
+        }
+        let cores = earlier(Resource::Cpu).map(Cores::from_f64);
+        if let Some(cores) = cores.filter(|cores| Some(*cores) > self.cpu_size()) {
+            (self.vcpus, self.cores) = (Some(cores.ceil()), Some(cores.ceil()));
+        }
+        self
     }
 }
 

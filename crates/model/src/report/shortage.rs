@@ -1,4 +1,4 @@
-//! The signs that a guest has too little of a resource. Every screen calls a guest starved while one of them lasts.
+//! The signs that a guest has too little of a resource. The report calls a guest starved by them, and every screen follows it.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -24,13 +24,14 @@ const ALL_CPU: f64 = 0.98;
     JsonSchema,
     strum::IntoStaticStr,
     strum::EnumString,
+    strum::VariantArray,
 )]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum SignKind {
     /// The OOM killer ended a program of the guest.
     OomKill,
-    /// The guest swapped, or its programs waited for reclaim.
+    /// The guest kept paging or its programs waited for memory, while little was available; or both at once.
     Pressure,
     /// The need left almost nothing of the size.
     Full,
@@ -51,6 +52,13 @@ pub struct Sign {
     pub size: f64,
     /// Whether the shortage lasts.
     pub lasts: bool,
+}
+
+impl SignKind {
+    /// Whether the sign alone shows that a guest is starved. A backup or a virus scan also reads with a full cache.
+    pub fn is_proof(self) -> bool {
+        self != Self::CacheMisses
+    }
 }
 
 /// Whether `need` leaves almost nothing of `size`. Both are in cores or MiB.

@@ -42,7 +42,7 @@ impl VmSettings {
         }
     }
 
-    fn is_billed(&self, ledger: &LedgerSettings) -> bool {
+    pub(crate) fn is_billed(&self, ledger: &LedgerSettings) -> bool {
         let mut prices = ledger.plan_prices(&self.profile).into_iter().flatten();
         self.budget != Budgets::default() || prices.any(|(_, prices)| *prices != Prices::default())
     }

@@ -110,8 +110,10 @@ fn starved(guest: &GuestNeed, now: Moment) -> Option<StarvedGuest> {
         let counts = move |sign: &&Sign| {
             let is_same_size = need.has.is_some_and(|has| has <= sign.size * SAME_SIZE);
             // The other signs make a managed guest grow.
-            let is_unmet =
-                !guest.managed || matches!(sign.kind, SignKind::OomKill | SignKind::AtLimit);
+            let is_unmet = match guest.managed {
+                true => matches!(sign.kind, SignKind::OomKill | SignKind::AtLimit),
+                false => sign.kind.is_proof(),
+            };
             match lasts {
                 true => need.is_starved() && (sign.lasts || sign.last >= now - WEEK),
                 false => sign.last >= now - WEEK && is_same_size && is_unmet,

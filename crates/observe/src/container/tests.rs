@@ -1,3 +1,5 @@
+mod recorded;
+
 use std::fs;
 
 use super::super::clock::OwnClock;
@@ -7,6 +9,7 @@ use super::*;
 fn memory(change: impl FnOnce(&mut ContainerMemory)) -> ContainerMemory {
     let mut memory = ContainerMemory {
         current: 300 << 20,
+        limit: 320 << 20,
         refaults: 5000,
         ..ContainerMemory::default()
     };
@@ -25,13 +28,14 @@ fn signs(change: impl FnOnce(&mut ContainerMemory)) -> ContainerShortageSigns {
 }
 
 #[test]
-fn cache_that_is_read_again_is_shortage_and_a_hit_limit_alone_is_none() {
+fn a_stall_at_the_limit_is_shortage_and_a_reread_or_a_hit_limit_only_stops_a_shrink() {
     assert_eq!(signs(|_| {}), ContainerShortageSigns::default());
     assert_eq!(
         signs(|m| m.refaults += 500),
         ContainerShortageSigns::default()
     );
-    assert!(signs(|m| m.refaults += 5000).short);
+    let reread = signs(|m| m.refaults += 5000);
+    assert!(reread.at_limit && !reread.short);
     assert!(signs(|m| m.stalled = Duration::from_millis(100)).short);
     let killed = signs(|m| m.out_of_memory = 1);
     assert!(killed.short && killed.out_of_memory);
@@ -47,7 +51,12 @@ fn programs_at_limits_of_their_own_leave_the_container_calm() {
         before.limit = 1 << 30;
         let mut now = before;
         change(&mut now);
-        ContainerShortageSigns::between(&before, &now, Duration::from_secs(1))
+        ContainerShortageSigns::between(
+            &before,
+            &now,
+            Duration::from_secs(1),
+            &mut PressureGauge::default(),
+        )
     };
     let docker = roomy(|m| (m.refaults, m.stalled) = (90_000, Duration::from_secs(1)));
     assert_eq!(docker, ContainerShortageSigns::default());

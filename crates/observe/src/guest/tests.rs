@@ -241,31 +241,68 @@ fn a_module_that_windows_does_not_use_is_found_beside_a_balloon() {
     assert_eq!(seen(9, 512, 2560, 936), Some(Mib::ZERO));
 }
 
+/// Whether a guest of 4 GiB with `available` MiB is under pressure after each of three intervals of two seconds. `count`
+/// sets a counter to a number of pages.
+fn pressure_with(
+    system: GuestSystem,
+    available: u64,
+    count: fn(&mut GuestStats, u64),
+) -> [bool; 3] {
+    let mut tracker = StatsTracker::new(system);
+    let mut at = |second: u64| {
+        let mut stats = stats(second);
+        stats.available = Some(Mib(available));
+        count(&mut stats, 300 * second);
+        let now = NOW + Duration::from_secs(second);
+        need((Mib(4096), None), &stats, now, &mut tracker)
+            .value()
+            .unwrap()
+            .pressure
+    };
+    at(0);
+    [2, 4, 6].map(at)
+}
+
 #[test]
 fn windows_is_short_when_it_writes_pages_out_and_not_when_it_reads_files() {
-    let reads = |s: &mut GuestStats| (s.swap_in, s.major_faults) = (Some(1 << 30), Some(9000));
-    assert!(!after_on(GuestSystem::Windows, reads).pressure);
-    assert!(after_on(GuestSystem::Windows, |s| s.swap_out = Some(5 << 20)).pressure);
+    let reads =
+        |s: &mut GuestStats, pages| (s.swap_in, s.major_faults) = (Some(pages * PAGE), Some(pages));
+    assert_eq!(pressure_with(GuestSystem::Windows, 300, reads), [false; 3]);
+    let writes = |s: &mut GuestStats, pages| s.swap_out = Some(pages * PAGE);
+    assert_eq!(
+        pressure_with(GuestSystem::Windows, 300, writes),
+        [false, false, true]
+    );
 }
 
 #[test]
-fn a_few_mebibytes_of_direct_reclaim_are_no_shortage() {
-    assert!(!after(|s| s.direct_reclaims = Some(8 << 20)).pressure);
-}
-
-#[test]
-fn every_sign_of_shortage_is_seen_and_an_oom_kill_is_the_worst() {
-    type Change = fn(&mut GuestStats);
-    let signs: [Change; 4] = [
-        |s| s.swap_in = Some(5 << 20),
-        |s| s.major_faults = Some(1000),
-        |s| s.alloc_stalls = Some(1),
-        |s| s.direct_reclaims = Some(33 << 20),
+fn each_counter_shows_pressure_as_a_lasting_rate_with_little_available_memory() {
+    let counters: [fn(&mut GuestStats, u64); 3] = [
+        |s, pages| s.swap_in = Some(pages * PAGE),
+        |s, pages| s.major_faults = Some(pages),
+        |s, pages| (s.direct_reclaims, s.alloc_stalls) = (Some(pages * PAGE), Some(pages / 32)),
     ];
-    for change in signs {
-        let seen = after(change);
-        assert!(seen.pressure && !seen.out_of_memory);
+    for count in counters {
+        assert_eq!(
+            pressure_with(GuestSystem::Linux, 300, count),
+            [false, false, true]
+        );
+        assert_eq!(pressure_with(GuestSystem::Linux, 3000, count), [false; 3]);
     }
+}
+
+#[test]
+fn kills_from_before_the_first_statistics_are_counted_and_are_no_present_shortage() {
+    for (stalls, counted) in [(Some(40), 2), (None, 2), (Some(0), 0)] {
+        let (mut tracker, mut first) = (StatsTracker::default(), stats(0));
+        (first.oom_kills, first.alloc_stalls) = (Some(2), stalls);
+        assert!(!tracker.signs(NOW, &first, Mib(4096)).out_of_memory);
+        assert_eq!(tracker.kills(), Some(counted));
+    }
+}
+
+#[test]
+fn an_oom_kill_is_a_shortage_at_once() {
     let killed = after(|s| (s.oom_kills, s.alloc_stalls) = (Some(1), None));
     assert!(killed.pressure && killed.out_of_memory);
 }
@@ -288,7 +325,7 @@ fn a_kill_at_the_limit_of_a_control_group_in_the_guest_is_no_shortage() {
     for ((kills, stalls, is_shortage), second) in counters.into_iter().zip((0..).step_by(2)) {
         let mut stats = stats(second);
         (stats.oom_kills, stats.alloc_stalls) = (Some(kills), Some(stalls));
-        let signs = tracker.signs(stats.last_update.unwrap(), &stats);
+        let signs = tracker.signs(stats.last_update.unwrap(), &stats, Mib(4096));
         assert_eq!(signs.out_of_memory, is_shortage, "{kills}, {stalls}");
     }
     assert_eq!(tracker.kills(), Some(3));

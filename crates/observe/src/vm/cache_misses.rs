@@ -14,6 +14,8 @@ use vm_autoscale_pve::qmp::{Answers, GuestStats};
 
 /// The age of the last reading at which a query includes the counter again. pvestatd reads the counter every 10 s, too.
 const DUE_AFTER: Duration = Duration::from_secs(10);
+/// The same for a guest that is not managed. With a query every ten seconds, this gives intervals of a minute.
+const SLOWLY_DUE_AFTER: Duration = Duration::from_secs(45);
 /// With less free memory than this, or than a 32nd of the guest's memory, new data displaces the cache. Linux reclaims
 /// until its high watermark is free: one and a half times `min_free_kbytes` (usually 66 MiB), or that value plus 0.2 %
 /// of the memory (mm/page_alloc.c: __setup_per_zone_wmarks). `lowmem_reserve_ratio` adds at most a 256th for each lower
@@ -31,11 +33,21 @@ pub(crate) struct CacheMisses {
     last: Option<(Moment, u64)>,
     /// The amount read per second in the last two intervals.
     rates: [Option<Mib>; 2],
+    /// Whether the intervals are those of a guest that is not managed.
+    is_slow: bool,
     /// Whether the next query must include the counter.
     pub(crate) is_due: bool,
 }
 
 impl CacheMisses {
+    /// A measurement for a guest that is not managed, whose reads count only if they last for two minutes.
+    pub(crate) fn slow() -> Self {
+        Self {
+            is_slow: true,
+            ..Self::default()
+        }
+    }
+
     /// Adds the answers that QEMU gave at `now`.
     pub(crate) fn record(&mut self, now: Moment, answers: &Answers, system: GuestSystem) {
         let (Ok(Some(balloon)), Ok(Some(stats))) = (&answers.balloon, &answers.guest_stats) else {
@@ -47,7 +59,7 @@ impl CacheMisses {
         let unfilled = (self.unfilled + balloon.actual).saturating_sub(had);
         let has_failed = self.is_due && !matches!(answers.disk_reads, Some(Ok(_)));
         if !is_full || has_failed || balloon.actual > had {
-            *self = Self::default();
+            (self.last, self.rates) = Default::default();
         }
         self.size = Some(balloon.actual);
         self.unfilled = if is_windows { unfilled } else { Mib::ZERO };
@@ -65,7 +77,12 @@ impl CacheMisses {
             });
             self.rates = [self.rates[1], rate.map(Mib::from_bytes)];
         }
-        self.is_due = is_full && self.last.is_none_or(|(at, _)| now.since(at) >= DUE_AFTER);
+        let due_after = if self.is_slow {
+            SLOWLY_DUE_AFTER
+        } else {
+            DUE_AFTER
+        };
+        self.is_due = is_full && self.last.is_none_or(|(at, _)| now.since(at) >= due_after);
     }
 
     /// The amount that the guest has read each second in both of the last two intervals.

@@ -42,7 +42,7 @@ pub(super) fn ceiling_step(config: &VmConfig, places: &StartNodes, wish: TargetS
         return Ok(Vec::new());
     }
     let size = config.owner_settings().most_memory();
-    if let Some(why) = obstacle(config, size, wish.memory) {
+    if let Some(why) = obstacle(config, places, size, wish.memory) {
         return Err(why);
     }
     // Linux refuses a mapping above the node's memory and swap (mm/util.c: __vm_enough_memory).
@@ -76,7 +76,7 @@ pub(super) fn ceiling_step(config: &VmConfig, places: &StartNodes, wish: TargetS
     Ok(step)
 }
 
-fn obstacle(config: &VmConfig, size: Mib, wish: Mib) -> Option<String> {
+fn obstacle(config: &VmConfig, places: &StartNodes, size: Mib, wish: Mib) -> Option<String> {
     let why = if config.is_windows() {
         "Windows touches all memory at boot, before the balloon can hold any back"
     } else if !config.is_linux() {
@@ -87,7 +87,7 @@ fn obstacle(config: &VmConfig, size: Mib, wish: Mib) -> Option<String> {
         "auto-ballooning would give the VM all of a higher memory"
     } else if wish.0 > size.0.saturating_mul(MOST_TIMES) {
         "the maximum is more than 4 times the VM's size, and page structures cost the guest 1.6 % of the ballooned memory"
-    } else if !can_start_larger(config, wish) {
+    } else if !can_start_larger(config, wish, places.here) {
         "it is unknown whether the VM starts with more memory, given its cpu and args"
     } else {
         return None;

@@ -128,7 +128,7 @@ pub fn doubt(
         return None;
     } else if to.hugepages.is_some() {
         "it is unknown whether the node has more huge pages at the next start"
-    } else if !can_start_larger(to, to.memory) {
+    } else if !can_start_larger(to, to.memory, places.here) {
         "it is unknown whether it starts with more memory, given its cpu and args"
     } else if places.memory.is_none_or(|most| to.memory > most) {
         "a node on which it can start has less memory, or does not report it"

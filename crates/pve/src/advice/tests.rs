@@ -26,6 +26,7 @@ fn places(cpus: u32, others: &[(&str, Option<u32>)]) -> StartNodes {
         limits: ModuleLimits {
             address_bits: Some(46),
             vhost_regions: Some(64),
+            is_arm: false,
         },
     };
     let others = others
@@ -356,5 +357,35 @@ proptest! {
             prop_assert!(next.plugged_vcpus() <= config.plugged_vcpus().max(1));
             prop_assert_eq!(advise(&next, &places, wish(cpus), levers).lines, vec![]);
         }
+    }
+}
+
+#[test]
+fn a_vm_without_arch_has_the_architecture_of_its_node() {
+    let root = tempfile::tempdir().unwrap();
+    let layout = vm_autoscale_host::paths::Layout::new(root.path());
+    std::fs::create_dir_all(layout.proc()).unwrap();
+    for (cpu, arch, gets_hotplug) in [
+        ("vendor_id\t: GenuineIntel", "", true),
+        ("CPU implementer\t: 0x41", "", false),
+        ("CPU implementer\t: 0x41", "arch: x86_64\n", true),
+    ] {
+        std::fs::write(
+            layout.proc().join("cpuinfo"),
+            format!("processor\t: 0\n{cpu}\n\n"),
+        )
+        .unwrap();
+        let mut places = places(16, &[]);
+        places.here.limits.is_arm = ModuleLimits::read(&layout).is_arm;
+        let settings = advice(
+            &format!("{arch}cores: 2\nmemory: 2048\nostype: l26\n"),
+            &places,
+        )
+        .settings();
+        assert_eq!(
+            settings.iter().any(|it| it.option == "hotplug"),
+            gets_hotplug,
+            "{cpu} {arch}"
+        );
     }
 }

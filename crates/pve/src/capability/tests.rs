@@ -54,6 +54,7 @@ fn capabilities_of(config: &str, vcpus: u32, answers: &Answers) -> Capabilities 
         module_limits: ModuleLimits {
             address_bits: Some(46),
             vhost_regions: Some(64),
+            is_arm: false,
         },
     };
     capabilities(&VmConfig::parse(config), Some(running), WISH)

@@ -121,14 +121,18 @@ impl VmConfig {
         balloon.map_or(self.memory, |balloon| balloon.min(self.memory))
     }
 
-    /// Whether the VM has the architecture x86_64. The other architectures in Proxmox VE have the machine type `virt`
-    /// (Machine.pm: $default_machines).
-    pub fn is_x86(&self) -> bool {
+    /// Whether the VM has the architecture x86_64 on this `node`. Without `arch`, it has that of the node (Helpers.pm:
+    /// get_vm_arch). The other architectures in Proxmox VE have the machine type `virt` (Machine.pm: $default_machines).
+    pub fn is_x86(&self, node: crate::ladder::ModuleLimits) -> bool {
         let virt = self
             .machine
             .as_deref()
             .is_some_and(|m| m.starts_with("virt"));
-        !virt && self.arch.as_deref().is_none_or(|arch| arch == "x86_64")
+        !virt
+            && self
+                .arch
+                .as_deref()
+                .map_or(!node.is_arm, |arch| arch == "x86_64")
     }
 
     /// The version in a machine type such as `pc-i440fx-9.2+pve1`; `None` means the newest version.

@@ -27,14 +27,14 @@ pub(super) fn absence(
     let Some(vm) = vm.filter(|_| is_judged) else {
         return Absence::Solved;
     };
-    if !snapshot.vms.contains_key(&vm.id) {
-        return Absence::NotJudged(ProblemEnd::NotManaged);
-    }
     if matches!(problem, Problem::NextStart(_)) {
         return match snapshot.vms.get(&vm.id) {
             Some(vm) if vm.owner != snapshot.node => Absence::NotJudged(ProblemEnd::Moved),
             _ => Absence::Solved,
         };
+    }
+    if !snapshot.vms.contains_key(&vm.id) {
+        return Absence::NotJudged(ProblemEnd::NotManaged);
     }
     let resource = problem.resource().unwrap_or(Resource::Cpu);
     let verdict = plan.verdict(vm.id, resource);

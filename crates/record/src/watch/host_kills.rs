@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vm_autoscale_model::{Moment, VmId, VmRef, present};
+use vm_autoscale_model::{GuestKind, Moment, VmId, VmRef, present};
 
 /// The longest time between a kill and the reading that finds its VM stopped. The kernel frees the memory first.
 const STOPS_WITHIN: Duration = Duration::from_secs(30);
@@ -23,7 +23,22 @@ type RunningVms = BTreeMap<VmId, Option<Duration>>;
 pub(super) struct Kill {
     pub(super) vm: Option<VmRef>,
     pub(super) why: String,
-    at: Moment,
+    pub(super) at: Moment,
+}
+
+impl Kill {
+    /// A kill in the container `vm`, which keeps running.
+    pub(super) fn in_container(vm: VmRef, at: Moment) -> Self {
+        Self {
+            why: present::killed_in_container(&vm.name, at),
+            vm: Some(vm),
+            at,
+        }
+    }
+
+    fn is_in_container(&self) -> bool {
+        self.vm.as_ref().is_some_and(|vm| vm.kind == GuestKind::Lxc)
+    }
 }
 
 /// The kills of the last day.
@@ -55,7 +70,9 @@ impl HostKills {
         let stopped = self.running.iter().filter(has_stopped);
         let stopped = Vec::from_iter(stopped.filter_map(|(vm, _)| guest(*vm)));
         self.recent.retain(|vm, kill| match vm {
-            Some(vm) if !running.contains_key(vm) => now.since(kill.at) < SHOWN_STOPPED,
+            Some(vm) if !running.contains_key(vm) && !kill.is_in_container() => {
+                now.since(kill.at) < SHOWN_STOPPED
+            }
             _ => now.since(kill.at) < SHOWN_RUNNING,
         });
         self.running = running;

@@ -6,9 +6,7 @@ use vm_autoscale_model::Resource;
 use vm_autoscale_model::report::Resized;
 use vm_autoscale_model::report::SignKind::{self, AtLimit, CacheMisses, Full, OomKill, Pressure};
 
-const CONTAINER: &str = "cores: 2\nmemory: 8192\nrootfs: local:1\n";
-
-fn sign(kind: SignKind, days_ago: u32, size: f64, lasts: bool) -> Sign {
+pub(super) fn sign(kind: SignKind, days_ago: u32, size: f64, lasts: bool) -> Sign {
     let last = quarter(WEEK) - QUARTER * 96 * days_ago;
     Sign {
         kind,
@@ -22,6 +20,7 @@ fn sign(kind: SignKind, days_ago: u32, size: f64, lasts: bool) -> Sign {
 fn each_sign_starves_while_it_lasts_and_then_forbids_its_size() {
     for kind in [OomKill, Pressure, Full, CacheMisses, AtLimit] {
         let mut case = case(PLAIN, 1.5, 1000);
+        case.reading.memory_need = Ok(Mib(4200));
         case.signs = vec![sign(kind, 0, 8192.0, true)];
         let guest = case.assess();
         assert_eq!(guest.verdict, Starved, "{kind:?}");
@@ -36,9 +35,44 @@ fn each_sign_starves_while_it_lasts_and_then_forbids_its_size() {
         );
         assert!(kind == OomKill || memory.no_advice == Some(NoAdvice::WasShort));
 
-        case.signs = vec![sign(kind, 20, 2048.0, false)];
-        assert_eq!(case.assess().memory.advised, Some(3072.0), "{kind:?}");
+        case.reading.memory_need = Ok(Mib(1000));
+        case.signs = vec![sign(kind, 20, 3584.0, false)];
+        assert_eq!(case.assess().memory.advised, Some(5120.0), "{kind:?}");
     }
+}
+
+#[test]
+fn a_guest_that_needs_far_less_than_it_has_gets_no_more_memory_and_no_cut() {
+    for (kind, verdict) in [(CacheMisses, Fits), (Pressure, Starved)] {
+        let mut case = case(PLAIN, 1.5, 1000);
+        case.signs = vec![sign(kind, 0, 8192.0, true)];
+        let memory = case.assess().memory;
+        assert_eq!((memory.verdict, memory.size), (verdict, Some(8192.0)));
+        assert_eq!(case.commands(), [""; 0]);
+    }
+}
+
+#[test]
+fn a_kill_that_only_the_kernel_has_counted_forbids_a_cut_and_asks_for_no_more() {
+    let mut case = case(PLAIN, 1.5, 1000);
+    case.reading.kills = 2;
+    let memory = case.assess().memory;
+    assert_eq!(
+        (memory.verdict, memory.size, memory.advised),
+        (Fits, Some(8192.0), None)
+    );
+    assert!(
+        words::no_advice(Resource::Memory, &memory)
+            .unwrap()
+            .contains("2 OOM kills")
+    );
+
+    case.signs = vec![sign(OomKill, 20, 2048.0, false)];
+    assert_eq!(
+        case.assess().memory.advised,
+        Some(4096.0),
+        "the agent knows the size of that time"
+    );
 }
 
 #[test]
@@ -49,7 +83,7 @@ fn a_present_reading_shows_its_signs_without_the_agent() {
         |reading| reading.cache_misses = Some(Mib(80)),
     ];
     for change in changes {
-        let mut case = case(PLAIN, 1.5, 1000);
+        let mut case = case(PLAIN, 1.5, 5000);
         change(&mut case.reading);
         assert_eq!(case.assess().verdict, Starved);
     }
@@ -92,9 +126,9 @@ fn a_vm_is_full_at_the_memory_that_auto_ballooning_leaves_it() {
 #[test]
 fn the_recorded_peak_of_a_container_is_a_floor() {
     let mut case = case(CONTAINER, 0.5, 400);
-    assert_eq!(case.assess().memory.size, Some(640.0));
+    assert_eq!(case.assess().memory.least, Some(640.0));
     case.recorded_peak = Some(6144.0);
-    assert_eq!(case.assess().memory.size, Some(8192.0));
+    assert_eq!(case.assess().memory.least, Some(8704.0));
 }
 
 #[test]
@@ -118,13 +152,13 @@ fn a_staged_size_is_not_advised_again_and_a_starved_guest_gets_the_undo() {
         })
     };
     let mut waits = case(PLAIN, 1.5, 1000);
-    waits.rightsized = cut(8192.0, 1536.0, true);
+    waits.rightsized = cut(8192.0, 4096.0, true);
     assert_eq!(waits.assess().memory.no_advice, Some(NoAdvice::Staged));
     assert_eq!(waits.assess().rightsize_problem(quarter(WEEK)), None);
-    waits.memory[9].peak = 2000.0;
+    waits.memory[9].peak = 4000.0;
     assert_eq!(
         waits.assess().memory.advised,
-        Some(3072.0),
+        Some(5632.0),
         "the peak has risen"
     );
 

@@ -36,6 +36,7 @@ export function WouldDo({guest}) {
   if (staged) return html`${staged} <span class="tag staged" title="Waits for a power cycle">staged</span>`;
   if (early) return html`<span title=${title}>~${early} <span class="tag">${from ? `from ${day(from)}` : 'provisional'}</span></span>`;
   const earlier = sizes((resource) => guest.rightsized?.[resource]?.from);
+  if (guest.excluded) return html`<span class="tag" title="select.exclude or the tag no-autoscale">excluded</span>`;
   const isKnown = !['unknown', 'stopped', 'starved'].includes(guest.verdict);
   return html`<span class="soft" title=${title}>${isKnown ? 'as it is' : '–'}</span>${earlier && html` <span class="tag">was ${earlier}</span>`}`;
 }
@@ -49,10 +50,13 @@ export function findings(guest, resource) {
   const show = (/** @type {number | null | undefined} */ value) => amount(UNITS[resource], value);
   const set = guest.rightsized?.[resource];
   const all = [
-    ...(need.peak == null ? need.missing : [`the peak in ${days(need.days)} was ${show(need.peak)}; the owner's size is ${show(need.configured)}`]),
+    ...(need.peak == null ? need.missing : [`the peak ${need.earlier_peak ? `of ${day(need.earlier_peak.at)}` : `in ${days(need.days)}`} was ${show(need.peak)}; the owner's size is ${show(need.configured)}`]),
     ...need.signs.map(({kind, size: had, last, lasts}) => `${SIGNS[kind] ?? kind} at ${show(had)} (${lasts ? 'now' : `last at ${clock(last)}`})`),
     need.may_be_cache && 'a cache inside the guest, such as the ZFS ARC, counts as need',
-    need.no_advice === 'gains_nothing' && 'idle cores cost the node nothing',
+    guest.excluded && 'the guest is excluded, so it gets no advice',
+    need.minimum && `its minimum is ${show(need.minimum)}`,
+    need.unseen_kills && `the kernel has counted ${counted(need.unseen_kills, 'OOM kill')} since the guest started`,
+    need.no_advice === 'gains_nothing' && (resource === 'cpu' ? 'idle cores cost the node nothing' : 'the unused limit of a container costs the node nothing'),
     noAdvice(guest, resource),
     set && (set.staged ? `${show(set.to)} is staged, and waits for a power cycle` : `the size was set from ${show(set.from)} to ${show(set.to)}`),
   ];

@@ -24,7 +24,7 @@ const ACTIONS = {
   grow: GROW,
   undo: UNDO_SIZE,
   manage: {
-    ...plain('manage', ({managed}) => !managed),
+    ...plain('manage', ({managed, excluded}) => !managed && !excluded),
     effect: 'Each guest gets the tag of the profile, and the agent then sizes it within the limits of that profile. No guest is restarted. Release undoes this.',
     Options({live, input, set}) {
       const profiles = live.state?.agent?.profiles ?? [];

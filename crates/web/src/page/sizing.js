@@ -41,7 +41,7 @@ const restore = (guest, resources, dry_run = false) => resize(guest, 'DELETE', {
 export const SET_SIZE = {
   button: (count) => (count ? `Set ${count === 1 ? '1 size' : `${count} sizes`}` : 'Set this size'),
   title: (guests) => `Set the size of ${guests}`,
-  effect: 'The size that would do becomes the owner\'s size of each guest, whether it is managed or not. No guest is restarted, and none loses memory that it uses.',
+  effect: 'The recommended size becomes the configured size of each guest, whether it is managed or not. No guest is restarted. Java, Node.js and databases size themselves by the total memory, and may not start with less.',
   suits: (guest) => advised(guest).length > 0,
   isLeftOut: (guest) => RESOURCES.some((resource) => noAdvice(guest, resource)),
   async preview(guest) {
@@ -51,7 +51,7 @@ export const SET_SIZE = {
     const {changed, step} = await resize(guest, 'POST', {...sizes, dry_run: true});
     if (!changed.length) return step;
     const peaks = changed.map((resource) => `${amount(UNITS[resource], guest[resource].peak)} in ${days(guest[resource].days)}`);
-    const frees = changed.includes('memory') && guest.freed_mib > 0 && `frees ${amount('MiB', guest.freed_mib)}`;
+    const frees = changed.includes('memory') && guest.freed_mib > 0 && `will free ${amount('MiB', guest.freed_mib)}`;
     const run = async () => {
       const done = await resize(guest, 'POST', Object.fromEntries(changed.map((resource) => [resource, sizes[resource]])));
       return {...done.step, undo: done.changed.length ? async () => (await restore(guest, done.changed)).step : undefined};
@@ -127,7 +127,7 @@ export const GROW = {
   button: (count) => (count ? `Let ${count} grow` : 'Let it grow'),
   title: (guests) => `Let ${guests} grow`,
   effect: 'The agent manages each guest, and gives it more when it is short, up to the maximum. A VM gets the settings that this needs. No guest is restarted.',
-  suits: ({may}) => Boolean(may?.includes('grow')),
+  suits: ({may, excluded}) => !excluded && Boolean(may?.includes('grow')),
   GuestOptions: ({guest, input, set}) => html`<div class="maximum">
     Maximum
     ${RESOURCES.map((resource) => html`<label>

@@ -170,6 +170,21 @@ fn only_vms_that_the_old_agent_scaled_on_this_node_are_selected() {
 }
 
 #[test]
+fn a_guest_that_opts_in_later_gets_no_limit_of_an_old_file() {
+    let tags = ["autoscale".to_owned()];
+    let later = Candidate::new(VmId::try_from(999).unwrap(), &tags);
+    for file in ["flat.yaml", "containers.yaml", "tiers.yaml"] {
+        let settings = settings(file);
+        let own = settings.after_opt_in(&later).unwrap();
+        let built_in = VmSettings {
+            mode: own.mode,
+            ..VmSettings::default()
+        };
+        assert_eq!(*own, built_in, "{file}");
+    }
+}
+
+#[test]
 fn a_secret_is_handed_over_for_a_file_that_the_new_file_names() {
     let import = made(&Path::new(FOLDER).join("every-key.yaml")).unwrap();
     let [file] = import.secrets.as_slice() else {

@@ -196,10 +196,6 @@ fn the_agent_samples_unmanaged_guests_without_billing_them_unless_that_is_off() 
     off.write_config("history: {all_guests: false}\n");
     on.write_config("");
     let config = on.conf(101);
-    // The first sample covers the time up to second 50 of a minute, which must be long enough for a measurement.
-    while (40..52).contains(&(vm_autoscale_host::clock::now().as_millis() / 1000 % 60)) {
-        pause(Duration::from_millis(500));
-    }
     let daemons = [off.daemon(), on.daemon()];
     eventually_within(
         Duration::from_secs(150),

@@ -27,7 +27,7 @@ fn a_full_cache_with_steady_reads_starves_on_every_screen_and_then_forbids_a_cut
         .memory(8192)
         .balloon(8192)
         .cpu(0.2)
-        .uses_memory(900.0);
+        .uses_memory(4200.0);
     let node = Node::with([vm.load(|load| {
         (load.files_mib, load.reads_mib_per_s) = (20_000.0, 400.0);
     })]);
@@ -49,9 +49,9 @@ fn a_full_cache_with_steady_reads_starves_on_every_screen_and_then_forbids_a_cut
     assert_eq!(
         [
             &memory["size"],
-            &memory["no_advice"],
+            &memory["advised"],
             &memory["signs"][0]["kind"]
         ],
-        [&json!(8192.0), &json!("was_short"), &json!("cache_misses")]
+        [&json!(8192.0), &Value::Null, &json!("cache_misses")]
     );
 }

@@ -11,6 +11,7 @@ fn places() -> StartNodes {
     let limits = ModuleLimits {
         address_bits: Some(46),
         vhost_regions: Some(64),
+        is_arm: false,
     };
     let node = |cpus| StartNode {
         cpus: Some(cpus),

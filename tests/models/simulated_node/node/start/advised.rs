@@ -114,6 +114,7 @@ fn followed(text: &str) -> Option<(Config, usize)> {
         limits: ModuleLimits {
             address_bits: Some(48),
             vhost_regions: Some(VHOST_REGIONS as u32),
+            is_arm: false,
         },
     };
     let places = StartNodes {

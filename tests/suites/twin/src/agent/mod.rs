@@ -35,6 +35,7 @@ const CPUS: u32 = 64;
 const MODULE_LIMITS: ModuleLimits = ModuleLimits {
     address_bits: Some(46),
     vhost_regions: Some(509),
+    is_arm: false,
 };
 /// The seconds after an event, a change of a need or a change of a size in which no tick is left out.
 const LIVELY: u32 = 12;

@@ -13,9 +13,9 @@ use vm_autoscale_model::ticks::{
     LOW_MEMORY_INTERVAL, NORMAL_INTERVAL, SHORT_INTERVAL, has_little_memory,
 };
 use vm_autoscale_model::{
-    Capabilities, Cores, CpuSample, CpuUsage, HostView, Limits, Loans, MemoryDemand, MemoryNeed,
-    Mib, Moment, Power, Reading, RunningChange, Selection, Settings, Source, Unselected, VmId,
-    VmView,
+    Capabilities, Cores, CpuSample, CpuUsage, HostView, Limits, Loans, MemoryActivity,
+    MemoryDemand, MemoryNeed, Mib, Moment, Power, PressureGauge, Reading, RunningChange, Selection,
+    Settings, Source, Unselected, VmId, VmView,
 };
 use vm_autoscale_observe::{DaemonInputs, Readings, VmReadings};
 use vm_autoscale_pve::qmp::{Answers, Balloon, GuestStats, MemorySize};
@@ -28,8 +28,8 @@ use crate::world::{Place, Qemu, Statistics, Vm, World, moment, node, vm_id};
 const READ_EVERY: u32 = 5;
 /// The seconds for which the largest reading of a VM's memory counts as its peak.
 const PEAK_LASTS: u32 = 600;
-/// The reclaim between two statistics that counts as pressure.
-const RECLAIMED: i64 = 32;
+/// The pages in a MiB.
+const PAGES: u64 = 256;
 
 /// The rise of the node's available memory after which all control groups are read at once.
 const FREED: i64 = 256;
@@ -44,6 +44,7 @@ struct Watch {
     is_reduced: bool,
     /// The last statistics that the observer has seen, and the need from them.
     need: Option<(Statistics, MemoryNeed)>,
+    gauge: PressureGauge,
     resident: Option<(u32, i64)>,
     peak: (u32, i64),
     /// The view without readings, for this file and for a guest with or without statistics. It is slow to make.
@@ -244,12 +245,18 @@ impl Watch {
             self.has_new_statistics = new.is_some();
             if let Some(new) = new {
                 let before = before.filter(|_| vm.guest.reports_stalls).unwrap_or(new);
+                let pressure = self.gauge.add(MemoryActivity {
+                    span: Duration::from_secs(new.at.saturating_sub(before.at).into()),
+                    pages: mib(new.reclaimed - before.reclaimed).0 * PAGES,
+                    stalled: None,
+                    need: mib(new.need),
+                    available: mib(new.available),
+                });
                 let need = MemoryNeed {
                     need: mib(new.need),
                     includes_cache: false,
                     available: Some(mib(new.available)),
-                    pressure: new.kills > before.kills
-                        || new.reclaimed - before.reclaimed > RECLAIMED,
+                    pressure: pressure || new.kills > before.kills,
                     out_of_memory: new.kills > before.kills,
                 };
                 self.need = Some((new, need));

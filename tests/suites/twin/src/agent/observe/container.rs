@@ -97,6 +97,7 @@ pub(in crate::agent) fn container_readings(world: &World<'_>, id: u32) -> Contai
     let vm = world.vm(id);
     let running = vm.container.as_ref();
     ContainerReadings {
+        most_used: None,
         power: running.map_or(Power::Stopped, |_| Power::Running),
         can: capabilities(world, vm),
         need: Ok(running.map(|_| mib(vm.need()))),
