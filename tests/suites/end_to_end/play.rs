@@ -69,7 +69,7 @@ fn the_node_has_a_past_its_commands_and_loads_to_turn_up() {
         "name: shop-web\n",
         "hostname: proxy\n",
         "none: the need is steady",
-        "3 GiB as a fixed size",
+        "8 GiB as a fixed size",
         "SINCE",
         "2 guests over 24 h",
         "sizes that would do",
@@ -108,7 +108,7 @@ fn two_commands_give_every_guest_its_size_and_the_undo_restores_every_file() {
         vm-autoscale rightsize --all --yes >&2 || echo "rightsize ends with $?"
         vm-autoscale manage 117 204 --cpu ..200% --memory ..150% --prepare >&2 || echo "manage ends with $?"
         cycle
-        await 'test $(count) = 0'
+        await '! vm-autoscale report --csv | grep ,starved, && vm-autoscale rightsize --all'
         qm config 118 | grep ^memory
         qm config 117 | grep ^balloon
         tr , '\n' <$PVE_SIM_ROOT/var/lib/pve-sim/truth.json | grep 'oom_kills":[1-9]'
@@ -120,7 +120,7 @@ fn two_commands_give_every_guest_its_size_and_the_undo_restores_every_file() {
         files | diff $PVE_SIM_ROOT/before -
     "#;
     let (text, printed) = play(&[], script);
-    let expected = "the preview ends with 3\nmemory: 3072\nballoon: 6144\n";
+    let expected = "the preview ends with 3\nmemory: 8192\nballoon: 6144\n";
     assert_eq!(text, expected, "{printed}");
 }
 

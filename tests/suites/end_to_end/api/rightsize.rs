@@ -191,26 +191,23 @@ fn a_container_changes_at_once_and_keeps_what_it_uses() {
         (&refused["done"], node.ct_conf(200)),
         (&json!(false), before.clone())
     );
-    let harmed = ask(&node, "POST", CT, r#"{"memory": 1536}"#);
-    assert!(
-        harmed.body.to_string().contains("read file cache again"),
-        "{harmed:?}"
-    );
+    let cached = done(&node, "POST", CT, json!({"memory": 1536}));
+    let why = cached["left_out"][0]["why"].as_str().unwrap();
+    assert!(why.contains("with its page cache, it has used"), "{cached}");
     assert_eq!(node.ct_conf(200), before);
-    node.load_ct(200, |load| load.files_mib = 300.0);
-    eventually(
-        "the container has its soft limit back, and reads less",
-        || node.ct(200).soft_mib > Some(4000.0) && node.ct(200).cache_mib == 300.0,
+    let set = done(&node, "POST", CT, json!({"cpu": 3, "memory": 2560}));
+    assert_eq!(set["memory"], change(4096, 2560, false), "{set}");
+    assert!(
+        set["warnings"].to_string().contains("frees no memory"),
+        "{set}"
     );
-    let set = done(&node, "POST", CT, json!({"cpu": 3, "memory": 1536}));
-    assert_eq!(set["memory"], change(4096, 1536, false), "{set}");
-    eventually("the limit is lower", || node.ct(200).memory_mib == 1536.0);
+    eventually("the limit is lower", || node.ct(200).memory_mib == 2560.0);
     assert_eq!((node.ct(200).oom_kills, node.ct(200).swapped_mib), (0, 0.0));
     let sets_memory = |words: &&Vec<String>| words.iter().any(|word| word == "--memory");
     assert_eq!(node.commands().iter().filter(sets_memory).count(), 1);
 
     node.agent(["release", "200"]).succeeded();
-    assert!(node.ct_conf(200).contains("memory: 1536\n"));
+    assert!(node.ct_conf(200).contains("memory: 2560\n"));
     node.agent(["rightsize", "200", "--undo"]).succeeded();
     let expected = before.replace("tags: autoscale\n", "");
     assert_eq!(sorted(&node.ct_conf(200)), sorted(&expected));

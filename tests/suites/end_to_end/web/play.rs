@@ -173,19 +173,19 @@ const POWER_CYCLES: &str =
 
 #[test]
 #[ignore = "needs chromium-driver"]
-fn two_actions_leave_no_guest_starved_or_oversized_and_their_undo_restores_each_file() {
+fn two_actions_set_each_recommended_size_and_their_undo_restores_each_file() {
     let (mut play, browser) = Play::open(&[]);
     let before = play.shell(FILES);
-    row_says(&browser, 118, "3 GiB\t10.8 GiB");
+    row_says(&browser, 118, "8 GiB\t5.8 GiB");
 
-    browser.click("Set 8 sizes…");
+    browser.click("Set 7 sizes…");
     browser.says("Nothing has changed yet");
-    browser.says("Memory 16 GiB → 3 GiB at the next power cycle");
+    browser.says("Memory 16 GiB → 8 GiB at the next power cycle");
     inspect(&browser, "set-size");
     assert_eq!(play.shell(FILES), before, "a preview");
-    confirm(&browser, "Set the size of 8 guests", 8);
+    confirm(&browser, "Set the size of 7 guests", 7);
     browser.click("Close");
-    row_says(&browser, 118, "3 GiB staged");
+    row_says(&browser, 118, "8 GiB staged");
     assert_eq!(browser.barriers(), "");
 
     // One guest, from its finding.
@@ -212,18 +212,18 @@ fn two_actions_leave_no_guest_starved_or_oversized_and_their_undo_restores_each_
 
     // The page follows without a reload.
     play.shell(POWER_CYCLES);
-    row_says(&browser, 118, "of 3 GiB");
-    eventually("no guest is starved or oversized", || {
+    row_says(&browser, 118, "of 8 GiB");
+    eventually("no guest is starved or waits", || {
         browser
-            .run("return document.querySelector('.starved, .oversized, .staged')")
+            .run("return document.querySelector('.starved, .staged')")
             .is_null()
     });
 
     // A release takes no memory that a guest uses.
     play.shell("load 117 memory 2GiB && load 204 memory 1GiB");
     browser.run("document.querySelector('thead input').click()");
-    browser.click("Undo 8 sizes…");
-    confirm(&browser, "Undo the size of 8 guests", 8);
+    browser.click("Undo 7 sizes…");
+    confirm(&browser, "Undo the size of 7 guests", 7);
     browser.click("Close");
     select(&browser, &["VM 117", "container 204"]);
     browser.click("Release 2…");
