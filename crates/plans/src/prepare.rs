@@ -2,7 +2,7 @@
 
 use vm_autoscale_cluster::{OwnedConfig, SharedFiles};
 use vm_autoscale_model::{
-    AdminLimits, CpuMethod, DeflateOnOom, GrowthRange, GuestKind, Limits, MemoryMethod,
+    AdminLimits, CpuMethod, DeflateOnOom, GrowthRange, GuestKind, Limits, MemoryMethod, Mib,
     OwnerSettings, Prepared, Resource, Settings, Span, Start, VmId, VmSettings,
 };
 use vm_autoscale_pve::advice::{deflation, terraform};
@@ -63,12 +63,24 @@ impl GuestCommand for Prepare {
             }
             Stage::Show | Stage::Change => {
                 let (prepared, steps) = advise(inputs, self.order)?;
+                let commits = live_balloon(inputs, &prepared)?;
+                let obstacle = match commits {
+                    Some(size) => balloon_obstacle(inputs, size)?,
+                    None => None,
+                };
                 self.prepared = prepared;
                 if self.stage == Stage::Show || !self.prepared.has_changes() {
+                    self.prepared.warnings.extend(obstacle);
                     return Ok(Plan::last([]));
                 }
+                if let Some(why) = obstacle {
+                    return Err(Refusal::Conflict(why));
+                }
                 self.stage = Stage::ReadBack;
-                Ok(Plan::of(steps))
+                Ok(Plan {
+                    commits,
+                    ..Plan::of(steps)
+                })
             }
             Stage::ReadBack => {
                 let prepared = &mut self.prepared;
@@ -172,6 +184,37 @@ fn advise(
     };
     prepared.reach.needs_prepare = prepared.has_changes();
     Ok((prepared, steps))
+}
+
+/// The size to which the settings in `prepared` move the balloon of a running VM at once. That happens only if they replace
+/// a pending `balloon` of an undo, while the active one is the agent's.
+fn live_balloon<F>(inputs: &Inputs<'_, F>, prepared: &Prepared) -> Result<Option<Mib>, Refusal> {
+    let (config, configured) = (&inputs.guest.config, &inputs.guest.owner);
+    let set = prepared.set.iter().find(|set| set.option == "balloon");
+    let size = set.and_then(|set| set.value.parse().ok()).map(Mib);
+    let is_agents = config.shares == Some(0) && config.balloon != configured.balloon;
+    let size = size.filter(|size| is_agents && *size != config.memory_given());
+    Ok(match size {
+        Some(size) if inputs.vm()?.runs() => Some(size),
+        _ => None,
+    })
+}
+
+/// The reason why the running VM must not get this `size` now.
+fn balloon_obstacle<F>(inputs: &Inputs<'_, F>, size: Mib) -> Result<Option<String>, Refusal> {
+    let (vm, has) = (inputs.guest.vm, inputs.guest.config.memory_given());
+    let why = match size < has {
+        true => Some(format!("the agent has given it {has}")),
+        false => match inputs.memory()? {
+            Ok(account) => {
+                (account.lacks_for(vm, size)).map(|lacks| format!("the node lacks {lacks}"))
+            }
+            Err(why) => Some(format!("the node's memory is unknown ({why})")),
+        },
+    };
+    Ok(why.map(|why| {
+        format!("VM {vm} cannot be prepared now: that would set its balloon to {size} at once, and {why}; run `qm reboot {vm}` first")
+    }))
 }
 
 /// The command `prepare --undo`. It uses no settings, so it also works with a faulty configuration.

@@ -8,10 +8,12 @@ mod floors;
 use files::Files;
 use vm_autoscale_cluster::{OwnedConfig, Resize, authorize, config_path, record_intent};
 use vm_autoscale_model::{
-    Actor, Amount, MemoryAccount, NodeName, Resource, Settings, Size, SizesSet, VmId,
+    Actor, AdminLimits, Amount, Bound, MemoryAccount, NodeName, RequestedLimits, Resource,
+    Settings, Size, SizesSet, VmId,
 };
 use vm_autoscale_observe::VmReadings;
 use vm_autoscale_pve::config_file::ConfigLines;
+use vm_autoscale_pve::qmp::{Answers, Balloon, GuestStats, MemorySize};
 use vm_autoscale_pve::{Datacenter, StartNode, StartNodes};
 
 use super::*;
@@ -289,4 +291,60 @@ fn prepare_records_its_intent_first_and_its_preview_has_the_same_settings() {
         ),
         "{steps:?}"
     );
+}
+
+#[test]
+fn prepare_after_a_pending_undo_moves_the_agents_balloon_only_into_free_memory() {
+    let commits = |free| {
+        let prepared = Node::reduced(&PREPARED.replace("2048", "8192"));
+        let mut lines = ConfigLines::new(&prepared.guest().text);
+        for (name, value) in [
+            ("memory", Some("8192")),
+            ("balloon", None),
+            ("shares", None),
+        ] {
+            lines.set_pending(name, value);
+        }
+        let path = config_path(&node(), vm());
+        prepared.files.put(&path, Some(&lines.text()));
+        let mut node = prepared.free(free);
+        let running = node.readings.vm.as_mut().unwrap().as_mut().unwrap();
+        running.answers = Some(Ok(Answers {
+            balloon: Ok(Some(Balloon {
+                actual: Mib(2048),
+                max_mem: Some(Mib(12288)),
+            })),
+            guest_stats: Ok(Some(GuestStats {
+                last_update: Some(running.at),
+                total: Some(Mib(2048)),
+                available: Some(Mib(1024)),
+                ..GuestStats::default()
+            })),
+            memory: Ok(MemorySize {
+                base: Mib(12288),
+                plugged: Mib::ZERO,
+            }),
+            cut_off: None,
+            ..Answers::timed_out()
+        }));
+        let memory = Some(RequestedLimits {
+            min: None,
+            max: Some(Bound::Size(Mib(12288))),
+        });
+        let order = PrepareOrder {
+            vm: vm(),
+            deflate_on_oom: false,
+            only_needed: false,
+            limits: AdminLimits { cpu: None, memory },
+        };
+        let mut command = Prepare::new(order, false);
+        node.plan(&mut command).unwrap();
+        node.plan(&mut command).map(|plan| plan.commits)
+    };
+    let refused = commits(1024.0);
+    assert!(
+        matches!(&refused, Err(Refusal::Conflict(why)) if why.contains("the node lacks")),
+        "{refused:?}"
+    );
+    assert!(commits(8192.0).unwrap() >= Some(Mib(8192)));
 }
