@@ -190,6 +190,7 @@ fn the_report_of_a_cluster_names_the_nodes_that_do_not_answer() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn the_agent_samples_unmanaged_guests_without_billing_them_unless_that_is_off() {
     crate::support::avoid_end_of_month();
     let [off, on] = [(); 2].map(|()| Node::with([unmanaged(101), unmanaged(102).stopped()]));

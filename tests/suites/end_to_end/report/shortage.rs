@@ -22,6 +22,7 @@ fn starved(node: &Node, daemon: &Daemon) -> [Option<bool>; 5] {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_full_cache_with_steady_reads_starves_on_every_screen_and_then_forbids_a_cut() {
     let vm = Vm::new(101)
         .memory(8192)
