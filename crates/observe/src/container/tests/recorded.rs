@@ -8,7 +8,7 @@ use super::*;
 /// The rows of a recording, as the agent reads them from the files of a control group.
 fn readings(name: &str) -> Vec<(Duration, ContainerMemory)> {
     let folder =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/recordings/container-memory");
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/recordings/containers");
     let text = fs::read_to_string(folder.join(format!("{name}.csv"))).unwrap();
     let (heading, rows) = text.split_once('\n').unwrap();
     let container = Container::stopped();
