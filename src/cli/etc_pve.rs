@@ -78,6 +78,17 @@ pub(super) fn with_deadline<T: Send + 'static>(
     block_on(pools::COMMAND_LINE.run(work))?.map_err(|e| e.to_string())
 }
 
+/// As [`with_deadline`], for `work` that only reads /etc/pve. The error names the file that hangs, if that is known.
+pub(super) fn read_with_deadline<T: Send + 'static>(
+    layout: &Layout,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, String> {
+    with_deadline(work).map_err(|_| {
+        let file = hanging_read(WITHIN).unwrap_or_else(|| layout.pve());
+        no_answer(&file, pools::COMMAND_LINE.limit())
+    })
+}
+
 /// The message if the cluster has no guest `vm`. `None` if it has one, or if that cannot be read.
 pub(super) fn no_such_vm(layout: &Layout, vm: VmId) -> Option<String> {
     let state = read_state(layout).ok();

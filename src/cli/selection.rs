@@ -97,14 +97,14 @@ impl Selection {
     /// As [`Self::resolve`].
     pub(super) fn resolve_for_change(&self, layout: &Layout) -> Result<Selected, Failure> {
         let mut selected = self.resolve(layout)?;
-        let (selection, layout) = (self.clone(), layout.clone());
+        let (selection, root) = (self.clone(), layout.clone());
         let without_excluded = move || {
             // The command itself reports the files that cannot be read.
             if let (Ok(settings), Ok(datacenter)) =
-                (read_active_settings(&layout), Datacenter::read(&layout))
+                (read_active_settings(&root), Datacenter::read(&root))
             {
                 selected.here.retain(|guest| {
-                    let text = pmxcfs::read_vm_config(&layout, &guest.node, guest.id);
+                    let text = pmxcfs::read_vm_config(&root, &guest.node, guest.id);
                     let config = VmConfig::parse(&text.ok().flatten().unwrap_or_default());
                     let candidate = datacenter.candidate(guest.id, &config);
                     selection.names(guest) || settings.exclusion(&candidate).is_none()
@@ -112,7 +112,7 @@ impl Selection {
             }
             selected
         };
-        Ok(etc_pve::with_deadline(without_excluded)?)
+        Ok(etc_pve::read_with_deadline(layout, without_excluded)?)
     }
 
     /// Looks the guests up in /etc/pve. Only its own VMID selects a template.

@@ -127,7 +127,8 @@ fn a_release_of_all_vms_ends_although_the_process_of_another_vm_hangs() {
     node.agent(["release", "101", "--offline", "--force"]);
 
     // The daemon counts a VM that does not answer with all its memory.
-    let _daemon = node.daemon();
+    let daemon = node.daemon();
+    crate::hand::decides(&daemon, 2);
     node.agent(["release", "--all"]).succeeded();
     eventually("the VMs have their sizes", || {
         [101, 103].map(|vm| node.vm(vm).balloon_target_mib) == [4096; 2]
