@@ -91,7 +91,7 @@ fn wait_for_room(layout: &Layout) -> Result<(State, Mib), Failure> {
         }
         let is_stalled =
             room.lacks_after_giving_way > Mib::ZERO && progressed.elapsed() >= STALLED_AFTER;
-        let is_held = state.pause.is_some() || state.quorate.get() != Some(true);
+        let is_held = state.pause.is_some();
         if room.lacks == Mib::ZERO || is_stalled || is_held || began.elapsed() >= LONGEST_WAIT {
             return Ok((state, room.lacks));
         }
@@ -114,12 +114,9 @@ fn text(Room { held, lacks }: &Room, state: &State) -> String {
     if *lacks == Mib::ZERO {
         return format!("{memory} are free{place} for {purpose}, and held for {left}.\n");
     }
-    let why = match (&state.pause, state.quorate.get()) {
-        (Some(_), _) => "the agent is paused; `vm-autoscale resume` lets VMs give way",
-        (_, Some(true)) => {
-            "the managed VMs have given no more; stop or migrate a guest, or opt more VMs in"
-        }
-        _ => "no VM gives way without quorum",
+    let why = match state.pause {
+        Some(_) => "the agent is paused; `vm-autoscale resume` lets it reclaim memory",
+        None => "the managed VMs have given no more; stop or migrate a guest, or opt more VMs in",
     };
     format!("{node} lacks {lacks} of the memory for {purpose} ({memory}): {why}.\n")
 }

@@ -78,7 +78,7 @@ fn below_their_size(layout: &Layout) -> String {
     match lines.is_empty() {
         true => lines,
         false => format!(
-            "These guests get no memory back during the pause, and lose programs if they need it:\n{lines}\
+            "One exception: these guests still get reclaimed memory back if they are about to run out:\n{lines}\
              `vm-autoscale release VMID` gives a guest its size, also during a pause.\n"
         ),
     }

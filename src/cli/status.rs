@@ -258,6 +258,7 @@ fn room_for_starts(room: MemoryRoom) -> String {
     if room.lacks > Mib::ZERO {
         line += &format!("; the node lacks {}", room.lacks);
     }
+    line.extend(room.overcommit.map(|figure| format!("\n{figure}")));
     line + "\n"
 }
 

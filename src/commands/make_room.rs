@@ -1,9 +1,11 @@
 //! `make-room`: lets the decision count a guest that has not started yet, so that it reclaims memory for that guest.
 
+use std::time::Duration;
+
 use super::{Daemon, queue};
 use vm_autoscale_api::{Answer, ApiProblem, ProblemCode, Request, RoomHeld};
 use vm_autoscale_host::clock;
-use vm_autoscale_model::{Mib, VmId};
+use vm_autoscale_model::{Mib, RunPhase, VmId};
 use vm_autoscale_plans::{HELD_FOR_START, memory_at_start};
 
 pub(super) fn start(
@@ -32,7 +34,11 @@ fn size(daemon: &dyn Daemon, vm: Option<VmId>, memory: Option<Mib>) -> Result<Mi
             let why = || format!("guest {vm} has no readable configuration; name a size instead");
             let config = daemon.guests().config(vm);
             let config = config.ok_or_else(|| ApiProblem::new(ProblemCode::NotFound, why()))?;
-            memory_at_start(config)
+            // Proxmox VE runs the hookscript also for the backup of a stopped VM. A backup in stop mode has just freed the memory.
+            match RunPhase::of(config.lock.as_deref(), Duration::ZERO, || false) {
+                RunPhase::OnlyBackup => Mib::ZERO,
+                _ => memory_at_start(config),
+            }
         }
         (None, None) => {
             let why = "name the guest (vmid) or the MiB (memory) for which to make room";

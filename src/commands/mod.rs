@@ -45,7 +45,7 @@ pub(crate) use configure::{Reread, reload};
 pub(crate) use lock::{LockError, NodeLock};
 pub(crate) use queue::{Queue, Step, close, decided, start_waiting};
 pub(crate) use release::{accept_requests, stored_releases};
-pub(crate) use repair::{record_repayment, repair};
+pub(crate) use repair::{repair, update_file};
 pub(crate) use users::Users;
 pub(crate) use vm_autoscale_plans::PrepareOrder;
 

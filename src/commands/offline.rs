@@ -184,7 +184,7 @@ async fn restore_or_store(
     force: bool,
 ) -> Result<Reply<Released>, String> {
     let Context { layout, node, .. } = context;
-    let finished = match attempt::attempt(context, guest.id, Actor::Root, force).await {
+    let finished = match attempt::attempt(context, guest.id, Actor::Root, (force, false)).await {
         Ok(finished) => finished,
         Err(Refusal::LacksMemory(lacks)) => {
             let id = command_id();

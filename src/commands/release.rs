@@ -185,7 +185,7 @@ async fn run_attempt(
     // A request of another node moves to the disk.
     requests::store(layout, vm, attempt.request).await?;
     remove_request(layout.clone(), at, Place::Cluster).await;
-    match attempt::attempt(&context, vm, by, force).await {
+    match attempt::attempt(&context, vm, by, (force, attempt.has_lacked_memory)).await {
         Ok(result) => Ok(AttemptEnd::Released(result)),
         Err(Refusal::LacksMemory(lacks)) => Ok(AttemptEnd::NoRoom(lacks)),
         Err(why) => Err(problem(vm, why).message),

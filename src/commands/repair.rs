@@ -1,5 +1,5 @@
-//! The commands that the agent gives itself: they revert the pending values that an interrupted change left, and write
-//! repayments to the configuration.
+//! The commands that the agent gives itself: they revert the pending values that an interrupted change left, and update
+//! the configuration after a change that needed no command.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Daemon, queue};
-use vm_autoscale_model::{EventKind, Repayment, VmId};
+use vm_autoscale_model::{EventKind, FileUpdate, VmId};
 use vm_autoscale_record::{HourlyWarnings, without_numbers};
 
 /// The pause between two repairs of a guest.
@@ -17,7 +17,7 @@ const REPAIR_AGAIN: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub(super) struct Repairs {
     started: BTreeMap<VmId, Instant>,
-    /// The last failures to write a repayment.
+    /// The last failures to update a file.
     unrecorded: BTreeMap<VmId, Instant>,
     results: HourlyWarnings,
 }
@@ -47,10 +47,11 @@ pub(crate) fn repair(daemon: &mut dyn Daemon, vm: VmId) {
     });
 }
 
-/// Writes `repayment` to the configuration, unless a command is working on the guest or the last attempt has just failed.
-pub(crate) fn record_repayment(daemon: &mut dyn Daemon, repayment: Repayment) {
-    let Repayment { vm, size, .. } = repayment;
-    let is_busy = daemon.activity().is_reserved(vm) || daemon.activity().is_changing(vm);
+/// Makes `update` in the file of `vm`, unless a command is working on the guest or the last attempt has just failed.
+pub(crate) fn update_file(daemon: &mut dyn Daemon, vm: VmId, update: FileUpdate) {
+    // Auto-ballooning must end while the balloon still moves.
+    let waits = update != FileUpdate::StopAutoBallooning && daemon.activity().is_changing(vm);
+    let is_busy = daemon.activity().is_reserved(vm) || waits;
     let failed = &mut daemon.queue().repairs.unrecorded;
     failed.retain(|_, at| at.elapsed() < REPAIR_AGAIN);
     if is_busy || failed.contains_key(&vm) {
@@ -62,7 +63,7 @@ pub(crate) fn record_repayment(daemon: &mut dyn Daemon, repayment: Repayment) {
         return;
     };
     let tags = daemon.guests().vm_ref(vm).tags;
-    let work = async move { executor.record_repayment(repayment, &tags, slot).await };
+    let work = async move { executor.update_file(vm, update, &tags, slot).await };
     queue::spawn_setting_options(daemon, vm, work, move |daemon, recorded| {
         if let Some(baseline) = recorded.new_baseline {
             let what = baseline.to_string();
@@ -74,7 +75,7 @@ pub(crate) fn record_repayment(daemon: &mut dyn Daemon, repayment: Repayment) {
         if (repairs.results).is_new(&format!("{vm} {}", without_numbers(&why.to_string()))) {
             tracing::info!(
                 VMID = vm.get(),
-                "{kind} {vm} has {size}, but its configuration has less: {why}; the agent tries again every minute"
+                "{kind} {vm}: cannot update its configuration after a change of its memory: {why}; the agent tries again every minute"
             );
         }
     });

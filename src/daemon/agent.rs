@@ -24,8 +24,8 @@ use vm_autoscale_decide as decide;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    Change, ChangeResult, ClusterFindings, EventKind, Loans, Moment, NodeName, Outcome, Plan,
-    Snapshot, VmId,
+    Change, ChangeResult, ClusterFindings, EventKind, FileUpdate, Mib, Moment, NodeName, Outcome,
+    Plan, Reclaimed, Snapshot, VmId,
 };
 use vm_autoscale_observe::Readings;
 use vm_autoscale_pve::{CommandLimits, Qm};
@@ -155,8 +155,16 @@ impl Agent {
             self.changes
                 .executor
                 .bring_online(&snapshot, &self.config.settings);
+            for (vm, size) in &self.changes.reclaimed.configured {
+                // The last step of a release deletes the learned state.
+                let is_released = self.activity().is_reserved(*vm)
+                    || self.learning.learned.vm_state(*vm).is_none();
+                if !snapshot.vms.contains_key(vm) && self.guests().is_here(*vm) && !is_released {
+                    self.warn_of_reduced(*vm, *size, "because it is no longer managed");
+                }
+            }
             self.changes.begin_all(&mut plan, &self.inputs.observer);
-            self.follow_loans(&plan.loans);
+            self.follow_reclaimed(&plan.reclaimed);
             if snapshot.cluster.quorate.get() == Some(true) && snapshot.cluster.pause.is_none() {
                 self.changes.check_lines(&plan, &self.inputs.observer);
             }
@@ -173,13 +181,28 @@ impl Agent {
             .record_tick(due, began, settings.check_interval);
     }
 
-    /// Watches the guests that have lent memory closely, and writes repayments to their files.
-    fn follow_loans(&mut self, loans: &Loans) {
+    /// Watches the reduced guests closely, and updates the files that must follow their sizes.
+    fn follow_reclaimed(&mut self, reclaimed: &Reclaimed) {
         self.inputs
             .observer
-            .watch_loans(|vm| loans.lent.contains_key(&vm));
-        for repayment in &loans.unrecorded {
-            commands::record_repayment(self, *repayment);
+            .watch_reduced(|vm| reclaimed.configured.contains_key(&vm));
+        for (vm, update) in &reclaimed.file_updates {
+            commands::update_file(self, *vm, *update);
+        }
+    }
+
+    /// Names a guest that stays below its configured `size`, unless pvestatd looks after it.
+    fn warn_of_reduced(&self, vm: VmId, size: Mib, why: &str) {
+        if self
+            .guests()
+            .config(vm)
+            .is_some_and(|config| !config.is_auto_ballooned())
+        {
+            let guest = self.guests().vm_ref(vm);
+            tracing::warn!(
+                VMID = vm.get(),
+                "{guest} has less than its configured {size}, and gets no more {why}; `vm-autoscale release {vm}` returns its memory"
+            );
         }
     }
 
@@ -336,8 +359,8 @@ impl Agent {
                 let backoff_until = self.learning.record_outcome(&done);
                 self.finish_change(*done, backoff_until);
             }
-            // No back-off holds the next repayment.
-            Input::Report(Report::Repaid(done)) => {
+            // No back-off holds the next return.
+            Input::Report(Report::Returned(done)) => {
                 self.learning.record_outcome(&done);
                 self.finish_change(*done, None);
             }
@@ -416,13 +439,19 @@ impl Agent {
             let begun = self.changes.resources();
             tried.extend(begun.iter().copied());
             self.finish(super::LONGEST_CHANGE).await;
-            // No later tick writes the repayments to the files.
-            for repayment in plan
-                .changes
-                .iter()
-                .filter_map(|it| plan.loans.repayment(it))
-            {
-                commands::record_repayment(self, repayment);
+            // No later tick updates the files.
+            let returns = plan.changes.iter().filter(|change| change.grows());
+            let returns = returns.filter_map(|change| plan.reclaimed.live_size(change));
+            let lasting = returns.filter(|live| {
+                let memory = snapshot.vms.get(&live.vm).map(|vm| &vm.memory);
+                memory.is_some_and(|it| {
+                    !it.balloon.is_automatic()
+                        && it.balloon.configured.unwrap_or(it.configured) < live.size
+                })
+            });
+            let sizes = lasting.map(|live| (live.vm, FileUpdate::Size(live.lever, live.size)));
+            for (vm, update) in sizes.chain(plan.reclaimed.file_updates.iter().copied()) {
+                commands::update_file(self, vm, update);
                 self.finish(super::LONGEST_CHANGE).await;
             }
             if begun.is_empty() || !self.changes.are_postponed() {
@@ -434,11 +463,15 @@ impl Agent {
         }
     }
 
-    /// Waits for the changes that are in progress, unless they hang. Then writes and sends the remaining data.
+    /// Returns the memory that fits, and waits for the changes that are in progress, unless they hang. Then writes and sends the remaining data.
     pub(super) async fn stop(&mut self, why: &str) {
         commands::close(self);
         self.services.close();
+        let reduced = self.changes.return_what_fits();
         self.finish(super::STOP_WITHIN).await;
+        for (vm, size) in reduced {
+            self.warn_of_reduced(vm, size, "while the agent is stopped");
+        }
         self.records.stop_samples(&self.config.settings).await;
         if self.process.writes() {
             let report = self.own_report();

@@ -1,4 +1,4 @@
-//! Starts the changes of a plan. A change other than a repayment starts only if a slot is free. Each reports its result when it ends.
+//! Starts the changes of a plan. A change that needs `qm` or `pct` starts only if a slot is free. Each reports its result when it ends.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::line_checks::LineChecks;
 use crate::commands::Activity;
 use vm_autoscale_act::{Executor, Report, Slot, unplug_time};
 use vm_autoscale_model::ticks::{Runner, SAMPLE_EVERY, Schedule};
-use vm_autoscale_model::{Change, ChangeResult, Loans, Plan, Repayment, Resource, VmId};
+use vm_autoscale_model::{Change, ChangeResult, LiveSize, Mib, Plan, Reclaimed, Resource, VmId};
 use vm_autoscale_observe::Observer;
 
 /// The executor, and the work that is in progress.
@@ -27,8 +27,8 @@ pub(super) struct Changes {
     begun: BTreeMap<VmId, (Instant, Duration)>,
     /// The reasons for the next tick.
     pub(super) schedule: Schedule,
-    /// The loans of the last plan.
-    pub(super) loans: Loans,
+    /// The reclaimed memory of the last plan.
+    pub(super) reclaimed: Reclaimed,
     line_checks: LineChecks,
 }
 
@@ -39,7 +39,7 @@ impl Changes {
             activity,
             reports: mpsc::unbounded_channel(),
             begun: BTreeMap::new(),
-            loans: Loans::default(),
+            reclaimed: Reclaimed::default(),
             line_checks: LineChecks::default(),
             // The first decision needs two samples.
             schedule: Schedule::new(SAMPLE_EVERY),
@@ -51,11 +51,24 @@ impl Changes {
         let mut schedule = std::mem::take(&mut self.schedule);
         schedule.begin_changes(plan, &mut Starter(self, guests));
         self.schedule = schedule;
-        self.loans = plan.loans.clone();
-        for &keeps in &plan.loans.outdated_shrinks {
+        self.reclaimed = plan.reclaimed.clone();
+        for &keeps in &plan.reclaimed.outdated_shrinks {
             let executor = self.executor.clone();
             tokio::spawn(async move { executor.stop_shrink(keeps).await });
         }
+    }
+
+    /// Starts to return the node's free memory before the agent stops. Returns the guests that stay reduced, with their
+    /// configured sizes.
+    pub(super) fn return_what_fits(&mut self) -> BTreeMap<VmId, Mib> {
+        let mut reduced = self.reclaimed.configured.clone();
+        for change in std::mem::take(&mut self.reclaimed.at_stop) {
+            if let Some(live) = self.reclaimed.live_size(&change) {
+                reduced.retain(|vm, size| (*vm, *size) != (live.vm, live.size));
+                self.set_live(change, live);
+            }
+        }
+        reduced
     }
 
     /// See [`LineChecks::follow`].
@@ -67,17 +80,17 @@ impl Changes {
     /// Starts the changes of one VM that an admin has ordered.
     pub(super) fn begin_ordered(&mut self, mut changes: Vec<Change>, guests: &Observer) {
         changes.retain(|change| {
-            let repayment = self.loans.repayment(change);
-            repayment.map(|it| self.repay(change.clone(), it)).is_none()
+            let live = self.reclaimed.live_size(change);
+            live.map(|it| self.set_live(change.clone(), it)).is_none()
         });
         self.begin(changes, None, guests);
     }
 
-    fn repay(&mut self, change: Change, repayment: Repayment) {
+    fn set_live(&mut self, change: Change, live: LiveSize) {
         self.activity.begin_change(&change);
         (self.begun.entry(change.vm)).or_insert((Instant::now(), Duration::ZERO));
         let (executor, reports) = (self.executor.clone(), self.reports.0.clone());
-        tokio::spawn(async move { executor.repay(change, repayment, reports).await });
+        tokio::spawn(async move { executor.set_live(change, live, reports).await });
     }
 
     /// Starts the changes of one VM, which run one after the other. Without a `slot` they wait for one.
@@ -154,7 +167,7 @@ impl Runner for Starter<'_> {
         true
     }
 
-    fn repay(&mut self, change: &Change, repayment: Repayment) {
-        self.0.repay(change.clone(), repayment);
+    fn set_live(&mut self, change: &Change, live: LiveSize) {
+        self.0.set_live(change.clone(), live);
     }
 }

@@ -11,6 +11,7 @@ use vm_autoscale_cluster::{
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{clock, pools};
 use vm_autoscale_model::{Finding, GuestKind, NodeName, OwnerSettings, Settings, Subject, VmId};
+use vm_autoscale_observe::reduced_balloon;
 use vm_autoscale_pve::container::ContainerRunState;
 use vm_autoscale_pve::{ContainerCgroup, QemuProcess, VmConfig, VmList, pmxcfs};
 
@@ -50,6 +51,11 @@ pub(super) async fn add(
             runs,
         };
         let mut found = guest.compare_with_owner(&files, node, &sources, &mut notes);
+        if !is_managed && runs && found.attention.is_empty() {
+            found
+                .attention
+                .extend(leftover_balloon(layout, vm, &config).await.map(of_guest));
+        }
         if !is_managed && only.is_none() {
             let state = GuestState {
                 is_managed,
@@ -85,6 +91,17 @@ pub(super) async fn add(
         merge(findings, found);
     }
     notes
+}
+
+/// The warning about a balloon that has outlived the management of its VM, for example in a snapshot with RAM.
+async fn leftover_balloon(layout: &Layout, vm: VmId, config: &VmConfig) -> Option<String> {
+    let (has, size) = (
+        reduced_balloon(layout, vm, config).await?,
+        config.memory_given(),
+    );
+    Some(format!(
+        "is not managed, but its balloon leaves it only {has} of its {size}: `vm-autoscale release {vm}`"
+    ))
 }
 
 /// A guest of this node.

@@ -9,11 +9,11 @@ mod imported;
 mod leftovers;
 mod maximums;
 mod opt_in;
+mod overcommit;
 mod report;
 mod restrict;
 mod scaling;
 mod secrets;
-mod swap;
 mod tagged;
 mod unused;
 

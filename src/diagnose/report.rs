@@ -7,7 +7,7 @@ use super::formats::unknown_formats;
 use super::guest::{VmFindings, examine, managed_vms};
 use super::imported::imported_limits;
 use super::opt_in::{name_opt_in_hint, tag_opt_in_hint};
-use super::swap::packed_without_swap;
+use super::overcommit::beyond_safe_limit;
 use super::{failed, failure, leftovers};
 use vm_autoscale_cluster::{self as cluster, HaStatus, Mounted};
 use vm_autoscale_host::paths::Layout;
@@ -75,13 +75,15 @@ impl Report {
         };
         let settings = settings.unwrap_or_default();
 
+        let overcommit = state.as_ref().ok().and_then(beyond_safe_limit);
+
         // Check the agent, then the node (unless one VM was requested), then each VM.
         let (mut checks, mut attention, troubled) = check_agent(state, only);
         checks.extend(unread.into_iter().map(|why| failed(Subject::Unknown, why)));
         let mut notes = Vec::new();
         if only.is_none() {
             checks.extend(check_node(layout, node, &vms).await);
-            attention.extend(packed_without_swap(layout, node));
+            attention.extend(overcommit);
             attention.extend(imported_limits(layout, &settings));
             check_settings(layout, &settings, &datacenter, &mut checks, &mut notes);
         }

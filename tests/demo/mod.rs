@@ -1,5 +1,5 @@
-//! `pve-sim demo` shows the benefit of the agent in two minutes. With its default settings: the loss of a node, one rise,
-//! and the VMs that fit on a node. Then a generated day of billed VMs with its bill.
+//! `pve-sim demo` shows the benefit of the agent in two minutes. With its default settings: the loss of a node and one rise.
+//! Then a generated day of billed VMs with its bill.
 //! `pve-sim play` runs a simulated node until its shell ends.
 //!
 //! The agent runs from this binary, through a link named `vm-autoscale`. It has the same code as the binary of the
@@ -7,7 +7,7 @@
 
 mod day;
 mod day_picture;
-mod density;
+
 mod failover;
 mod play;
 mod rise;
@@ -24,7 +24,7 @@ pub(crate) use play::remote::{check_power, power, ssh};
 pub(crate) use play::{load, play, reload, with_root};
 
 use day::{Day, MINUTES};
-use density::Density;
+
 use screen::Screen;
 use stage::Stage;
 
@@ -68,19 +68,13 @@ async fn show(mut screen: Screen) -> Result<()> {
 
     let mut stage = Stage::build([rise::scenario()], []).await?;
     let observed = Instant::now() + OBSERVES;
-    let density = std::thread::spawn(Density::measure);
+
     let day = Day::decide()?;
     sleep_until(observed).await;
     rise::show(&mut stage, &mut screen).await?;
     drop(stage);
 
-    while !density.is_finished() {
-        sleep(REDRAW).await;
-    }
-    let density = density
-        .join()
-        .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-    anstream::print!("\n{}\n", density.picture());
+    anstream::println!();
     if screen.moves() {
         sleep(READS).await;
     }
@@ -93,10 +87,6 @@ async fn show(mut screen: Screen) -> Result<()> {
     }
     screen.leave(&day_picture::picture(&day, MINUTES, speed));
     anstream::print!("\n{}\n{NEXT_STEPS}", day_picture::bill(&day));
-    ensure!(
-        density.is_a_gain(),
-        "the node holds no more VMs with the agent"
-    );
     ensure!(
         day_picture::is_better_than_fixed(&day),
         "the agent's bill is not better than that of fixed sizes"

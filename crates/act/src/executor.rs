@@ -2,7 +2,7 @@
 //! back.
 
 mod decision;
-mod repayment;
+mod live;
 mod steps;
 
 use std::collections::BTreeSet;
@@ -33,7 +33,7 @@ use super::qemu::Qemu;
 use super::setter::{SetError, Setter};
 use super::slots::{QmSlots, Slot};
 use decision::Decision;
-pub use repayment::RecordedRepayment;
+pub use live::UpdatedFile;
 
 /// A report of the executor to the daemon.
 #[derive(Debug, Clone, PartialEq)]
@@ -47,8 +47,8 @@ pub enum Report {
     },
     /// A change ended.
     Done(Box<ChangeResult>),
-    /// A repayment ended. The configuration file does not have its size yet.
-    Repaid(Box<ChangeResult>),
+    /// A return of reclaimed memory ended.
+    Returned(Box<ChangeResult>),
 }
 
 /// Makes changes on this node.

@@ -18,7 +18,7 @@ mod restore;
 mod setter;
 mod slots;
 
-pub use executor::{Executor, RecordedRepayment, Report};
+pub use executor::{Executor, Report, UpdatedFile};
 pub use levers::unplug_time;
 pub use setter::SetError;
 pub use slots::Slot;

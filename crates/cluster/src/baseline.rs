@@ -12,7 +12,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use vm_autoscale_model::{
-    Amount, Change, GuestKind, Lever, Mib, Moment, OwnerSettings, SizeOption, SizeValue,
+    Amount, Change, GuestKind, Lever, Mib, Moment, OwnerSettings, Reason, SizeOption, SizeValue,
 };
 
 use super::edits::Edit;
@@ -263,11 +263,17 @@ impl Baseline {
     /// Stores a change that the agent made and that ended at `at`. Its intent can be lost, because a delayed write of
     /// the previous owner can have overwritten it. `is` is the present configuration, if the VM is still on this node.
     pub(super) fn note_change(&mut self, change: &Change, at: Moment, is: Option<&OwnerSettings>) {
-        // A repayment is not in the configuration until a command of its own, which has its own intent.
-        let is_in_file = |to: Mib| is.is_some_and(|is| is.balloon.unwrap_or(is.memory) == to);
+        // Reclaimed and returned memory is not in the configuration. A command that writes it there has its own intent.
+        let is_reclaimed =
+            change.lever.moves_balloon() && matches!(change.reason, Reason::GivesWay { .. });
+        let is_in_file = |to: Mib| {
+            is.is_some_and(|is| match change.lever {
+                Lever::Balloon => is.balloon == Some(to) && is.shares == Some(0),
+                _ => is.memory == to,
+            })
+        };
         if let (Lever::Balloon | Lever::Limit, Amount::Memory(to)) = (change.lever, change.to)
-            && change.grows()
-            && to <= self.own.memory
+            && (is_reclaimed || change.grows() && to <= self.own.memory)
             && !is_in_file(to)
         {
             return;

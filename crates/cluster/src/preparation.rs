@@ -243,6 +243,28 @@ impl OwnedConfig {
         Ok(())
     }
 
+    /// Writes the configured `balloon` in place of the agent's. Unlike `qm set`, this leaves the running guest its size. An
+    /// auto-ballooned VM keeps `shares: 0`. The caller has held the VM's lock since [`Self::read`].
+    ///
+    /// # Errors
+    /// [`Denied`]: the file is unchanged.
+    pub fn restore_balloon(&self, files: &impl SharedFiles, now: Moment) -> Result<(), Denied> {
+        if self.owner.balloon > Some(self.config.memory.min(self.config.next().memory)) {
+            return Err(Denied::State(OutcomeCause::Edited));
+        }
+        let shares = self.owner.balloon.is_none().then_some(SizeOption::Shares);
+        let (mut lines, mut options) = (ConfigLines::new(&self.text), Vec::new());
+        for option in shares.into_iter().chain([SizeOption::Balloon]) {
+            let (name, value) = (option.name(), option.text(self.owner.get(option)));
+            if self.set_by_agent(name).is_some() {
+                lines.set_now(name, value.as_deref());
+                options.push(value.map_or(("delete", name.to_owned()), |value| (name, value)));
+            }
+        }
+        crate::record_intent(files, &self.node, self.vm, &options, now)?;
+        self.replace(files, &lines.text())
+    }
+
     /// Adds `deflate-on-oom` to `args`. The caller has held the VM's lock since [`Self::read`].
     ///
     /// # Errors

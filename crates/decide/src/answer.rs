@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use vm_autoscale_model::{Hint, Limits, Moment, Outlook, Reason, Resource, Size, VmView};
+use vm_autoscale_model::{Hint, Limits, Mib, Moment, Outlook, Reason, Resource, Size, VmView};
 
 use super::engine::Evaluation;
 use super::gates::least_free;
 use super::learn::Measurement;
 use super::learned::ResourceLearned;
 use super::levers::UsableLever;
+use super::node_memory::is_set_by_agent;
 use super::policy::SHORTAGE_FACTOR;
 use super::range::{Range, is_moved_by_proxmox};
 use super::stake::Wish;
@@ -43,6 +44,8 @@ pub(super) struct PolicyAnswer {
     pub(super) follows_kill: bool,
     /// Whether the guest has less free memory than the reserve.
     pub(super) is_tight: bool,
+    /// The size with which a reduced VM stays ahead of its rising need; otherwise zero.
+    pub(super) for_rise: Size,
     /// The size that would end the shortage, if the VM is short.
     pub(super) ends_shortage: Option<Size>,
     /// The time of the measurements.
@@ -71,6 +74,7 @@ impl Evaluation<'_> {
             outlook: want.outlook,
             short: measured.short,
             follows_kill: false,
+            for_rise: size_for_rise(vm, &usage, lever, state),
             is_tight: Size::from(usage.least) > lever.allocation,
             ends_shortage: usage::ends_shortage(vm, &usage, lever.lever, lever.allocation),
             read: usage.read,
@@ -93,6 +97,11 @@ impl Evaluation<'_> {
             answer.reason = Reason::NeedsMore {
                 need: lever.amount(answer.need),
             };
+        }
+
+        if lever.grows_to(answer.for_rise) && answer.wanted < answer.for_rise {
+            let need = lever.amount(answer.need);
+            (answer.wanted, answer.reason) = (answer.for_rise, Reason::NeedsMore { need });
         }
 
         // The growth after a kill outlasts the shortage, which ends with the killed program.
@@ -207,6 +216,16 @@ impl Evaluation<'_> {
             }
             Resource::Memory => answer.wish = Some((own, Wish::Start)),
         }
+    }
+}
+
+/// See [`PolicyAnswer::for_rise`]. Each change covers only the next seconds, so a short burst takes little from the node.
+fn size_for_rise(vm: &VmView, usage: &Usage, lever: &UsableLever, state: &ResourceLearned) -> Size {
+    let ((rise, ahead), has) = (state.trace.rise(), lever.allocation);
+    let runs_out = ahead >= lever.grain() && Size::from(usage.least) + ahead > has;
+    match runs_out && lever.lever.moves_balloon() && is_set_by_agent(vm) {
+        true => (has + (rise * 3.0).max(Mib::gib(1).into())).min(lever.owners_size(vm)),
+        false => Size::ZERO,
     }
 }
 

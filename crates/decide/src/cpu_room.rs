@@ -7,7 +7,8 @@ use vm_autoscale_model::{
     VmView,
 };
 
-use super::balance::{self, Depth};
+use super::balance::{self, Party};
+use super::fair_share::Division;
 use super::node_room::{
     Demand, Grant, Request, Room, merge, pending_growth, pending_release, running, unselected,
 };
@@ -37,7 +38,17 @@ pub(super) fn apply(proposals: &mut [&mut Proposal], snapshot: &Snapshot, limits
     } else {
         // What a VM gave up for another one is not spare.
         let spare = cpu.room.left - cpu.room.hysteresis * 2.0;
-        balance::share_spare(proposals, spare, Cores::whole(1).into());
+        let mut vms = balance::parties(proposals);
+        let lacks = |vm: &Party<'_>| {
+            (
+                Reverse(vm.proposal.priority),
+                vm.stake.grows_to.unwrap_or(vm.has) - vm.has,
+            )
+        };
+        let division = Division::new(spare, vms.iter().map(lacks));
+        vms.iter_mut()
+            .for_each(|vm| vm.fair += division.share_of(&[lacks(vm)]));
+        balance::share_spare(&mut vms, spare, |vm| !vm.waits());
     }
 }
 
@@ -103,17 +114,24 @@ impl CpuRoom {
                 true => Size::ZERO,
                 false => self.room.hysteresis,
             };
-            let gives = |p: &Proposal| {
-                let is_ready = p.stake.as_ref().is_some_and(|s| s.shrinks_to.is_some());
-                p.priority <= priority && is_ready
+            let mut donors = balance::parties(proposals);
+            donors.retain(|vm| vm.proposal.priority <= priority && vm.stake.shrinks_to.is_some());
+            let part = |vm: &Party<'_>| {
+                (
+                    vm.proposal.priority,
+                    (vm.has - vm.stake.keeps).max(Size::ZERO),
+                )
             };
-            let donors = proposals.iter().filter(|p| gives(p));
-            let unused: Size = donors.map(|p| p.reclaimable(Depth::Idle)).sum();
+            let unused: Size = donors.iter().map(|vm| part(vm).1).sum();
             if wanted < request.grain || free + unused < request.grain + hysteresis {
                 continue;
             }
-            let amount = (wanted + hysteresis - free, Depth::Idle);
-            free += balance::give_way(proposals, gives, amount, ReclaimCause::CpuOvercommit);
+            let amount = wanted + hysteresis - free;
+            let division = Division::new(amount, donors.iter().map(part));
+            for vm in &mut donors {
+                (vm.fair, vm.least) = (vm.has - division.share_of(&[part(vm)]), vm.stake.keeps);
+            }
+            free += balance::reclaim(&mut donors, amount, ReclaimCause::CpuOvercommit);
             // The next request must not count on the same room.
             free -= wanted.min(free.max(Size::ZERO));
             idle -= wanted;

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use vm_autoscale_model::{
-    CurrentSettings, Hold, HostLimits, Lever, Limits, Mib, Moment, OpenWindow, Plan, Reason,
+    CurrentSettings, Hold, HostLimits, Limits, Mib, Mode, Moment, OpenWindow, Plan, Reason,
     Resource, ResourceSettings, Selection, Settings, Size, Snapshot, VmSettings, VmView, Zone,
 };
 
@@ -15,12 +15,12 @@ use super::gates;
 use super::learn::hold_levers_moved_by_hand;
 use super::learned::Learned;
 use super::levers::UsableLever;
-use super::loans::loans;
 use super::memory_rule;
 use super::node_memory::{self, NodeMemory};
 use super::page_cache::explain_refused_caches;
 use super::proposal::{self, Proposal};
 use super::range::as_configured;
+use super::reclaimed::reclaimed;
 
 /// Decides what to change at `now`.
 ///
@@ -43,31 +43,29 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
         Err(why) => proposal::refuse_all(&mut of_memory, &Reason::Unmeasured { why: why.clone() }),
     }
     let known = memory.as_ref().ok();
-    let room = known.map(|memory| memory_room(&of_memory, memory));
+    let room = known.map(|memory| memory_room(&of_memory, memory, snapshot));
     let full = known.and_then(|memory| full_node(&of_memory, memory, snapshot, &settings.host));
 
     for proposal in &mut proposals {
         proposal.verdict.target = (proposal.target.as_ref()).map(|(lever, to)| lever.amount(*to));
         learned.record_proposal(proposal, now);
     }
-    let has_memory_lever = |lever: Lever| lever.resource() == Resource::Memory;
-    let with_memory_lever = (proposals.iter().map(|p| &p.verdict))
-        .filter(|verdict| verdict.lever.is_some_and(has_memory_lever))
-        .filter_map(|verdict| snapshot.vms.get(&verdict.vm));
-    let loans = loans(
-        with_memory_lever,
+    let changes = proposal::changes(&proposals, learned, now);
+    let reclaimed = reclaimed(
+        (&proposals, &changes),
+        known.map_or(Size::ZERO, NodeMemory::spare),
         snapshot,
         learned,
         (now, gates::oldest_reading(settings)),
     );
     Plan {
         at: now,
-        changes: proposal::changes(&proposals, learned, now),
+        changes,
         recommended: (proposals.iter_mut())
             .filter_map(|p| Some(*p.recommended.take()?))
             .collect(),
         urgent: proposal::urgent(&proposals, learned, now),
-        loans,
+        reclaimed,
         by_hand,
         memory_promised: known.map_or(Mib::ZERO, |memory| memory.untouched.to_mib()),
         room,
@@ -125,8 +123,11 @@ fn learn_and_judge(
                     let findings = evaluation.learn(vm, resource, learned);
                     let mut proposal = evaluation.judge(vm, resource, findings, learned);
                     proposal.priority = evaluation.vm_settings().priority;
+                    proposal.is_automatic = evaluation.vm_settings().mode == Mode::Auto;
                     if resource == Resource::Memory && vm.owner == snapshot.node {
-                        proposal.lent = node_memory::lent(vm, evaluation.widest.memory_max);
+                        let trace = &learned.state(vm.id, resource).trace;
+                        proposal.lent =
+                            node_memory::reclaimed(vm, trace, evaluation.widest.memory_max, now);
                     }
                     if let (Some(Hold::Release { why }), None) = (&vm.hold, &proposal.target)
                         && proposal.verdict.lever.is_some()

@@ -8,24 +8,34 @@ use super::failover_fit;
 use super::memory_rule::{refused_below_owners_size, room_for};
 use super::node_memory::NodeMemory;
 use super::node_room::{Demand, Room, running};
+use super::overcommit::overcommit;
 use super::proposal::Proposal;
-use super::stake::{Lends, Stake};
 
-/// The room for starts after the `proposals` for memory were granted.
-pub(super) fn memory_room(proposals: &[&mut Proposal], memory: &NodeMemory) -> MemoryRoom {
-    let given = |size: fn(&Stake) -> Size| -> Size {
-        let stakes = proposals.iter().filter_map(|p| p.stake.as_ref());
-        let lending = stakes.filter(|stake| stake.lends != Lends::No);
-        let amounts = lending.map(|stake| (size(stake) - stake.least).max(Size::ZERO));
-        memory.being_freed + amounts.sum()
-    };
-    let lacks = refused_below_owners_size(proposals) - memory.after_starts;
+/// The memory for starts after the `proposals` for memory were granted. What Windows gives admits no start.
+pub(super) fn memory_room(
+    proposals: &[&mut Proposal],
+    memory: &NodeMemory,
+    snapshot: &Snapshot,
+) -> MemoryRoom {
+    let stakes = proposals.iter().filter_map(|p| p.stake.as_ref());
+    let stakes = stakes.filter(|stake| stake.gives && !stake.is_filled_at_boot);
+    let idle = stakes.map(|stake| (stake.has - stake.in_use.max(stake.least)).max(Size::ZERO));
+    let reclaimable = memory.being_freed + idle.sum();
+    let mut lacks =
+        refused_below_owners_size(proposals) - memory.free_after_shrinks() + memory.being_freed;
+    if memory.requested > Size::ZERO {
+        lacks = lacks.max(-memory.spare()) + memory.of_windows;
+    }
     let mib = |size: Size| size.max(Size::ZERO).to_mib();
+    let overcommit = overcommit(proposals, memory, snapshot);
     MemoryRoom {
-        can_start: mib(memory.unpromised()),
-        can_start_after_giving_way: mib(memory.unpromised() + given(|stake| stake.has)),
+        can_start: mib(memory.uncommitted()),
+        can_start_after_giving_way: mib(memory.uncommitted() + reclaimable)
+            .min(overcommit.left())
+            .max(mib(memory.uncommitted())),
         lacks: mib(lacks),
-        lacks_after_giving_way: mib(lacks - given(|stake| stake.holds)),
+        lacks_after_giving_way: mib(lacks - reclaimable),
+        overcommit: Some(overcommit),
     }
 }
 
@@ -39,10 +49,10 @@ pub(super) fn full_node(
     running(snapshot).next()?;
     let refused = refused_below_owners_size(proposals);
     let mut lacks = Size::ZERO;
-    if refused > Size::ZERO || memory.buffer.is_gone(memory.after_starts) {
+    if refused > Size::ZERO || memory.is_buffer_gone() {
         // The available memory ends at zero. The rest of the shortage is in swap.
         let swapped = Size::from(snapshot.host.demand.swapped);
-        lacks = refused + (memory.buffer.size - memory.after_starts).max(Size::ZERO) + swapped;
+        lacks = refused + (memory.buffer - memory.free_after_shrinks()).max(Size::ZERO) + swapped;
     }
     let extras = (proposals.iter()).filter_map(|p| Some((p.priority, p.refused?)));
     let extras = extras.filter(|(_, request)| request.demand == Demand::Extra);

@@ -14,10 +14,11 @@ use super::gates::{self, LOW_READINGS};
 use super::learn::Findings;
 use super::learned::{HandHold, Learned, ReachedCap};
 use super::levers::{Levers, UsableLever};
-use super::loans;
+use super::node_memory::{is_set_by_agent, is_starting};
 use super::proposal::Proposal;
 use super::range::Range;
-use super::stake::{Lends, StakeSizes, is_held_below};
+use super::reclaimed;
+use super::stake::{StakeSizes, is_held_below};
 use super::usage::{self, WITHOUT_CPU_LEVER};
 use super::watchdog;
 
@@ -120,6 +121,7 @@ impl Evaluation<'_> {
         let first = levers.first();
         let rests_at =
             (proposal.verdict.max).and_then(|max| self.resting_size(vm, first, max.into()));
+        proposal.rests_at = rests_at;
         let at_rest = rests_at.and_then(|size| self.reason_at_rest(vm, first, size, &answer));
         // The policy does not take the guest below its resting size.
         let least = rests_at.map_or(Size::ZERO, |size| size.min(first.allocation));
@@ -149,7 +151,7 @@ impl Evaluation<'_> {
             proposal.owed = lever.owners_size(vm) - lever.allocation;
             let need = answer.need.to_mib();
             let least = (need + gates::memory_margin(need)).max(watchdog::least_size(vm, need));
-            let calm = Size::from(least + gates::memory_margin(need));
+            let calm = Size::from(least + gates::memory_margin(need)).max(answer.for_rise);
             proposal.needed = (lever.stops.stop_at_least(calm) - lever.allocation).max(Size::ZERO);
         }
         let range = Range::for_change(&self.limits(vm, &lever), &lever, highest);
@@ -190,15 +192,13 @@ impl Evaluation<'_> {
             }
         }
 
-        // Other VMs can reclaim the spare amount only after consecutive readings have shown it. Without a buffer,
-        // a VM that has begun to give way continues at once.
+        // Idle memory is reclaimed only after consecutive readings have shown it. Without a buffer, one is enough for a VM
+        // that starts, or whose size the agent has already set.
         if let Some(stake) = &mut proposal.stake {
-            proposal.reclaimable_reading = (stake.lends != Lends::No).then_some(read);
+            proposal.reclaimable_reading = stake.gives.then_some(read);
             let calm = state.calm.after(proposal.reclaimable_reading);
-            let continues = self.is_buffer_gone(resource)
-                && state
-                    .last_shrink
-                    .is_some_and(|at| Some(at) == state.last_change);
+            let continues =
+                self.is_buffer_gone(resource) && (is_set_by_agent(vm) || is_starting(vm));
             stake
                 .shrinks_to
                 .take_if(|_| calm.readings < LOW_READINGS && !continues);
@@ -352,11 +352,11 @@ impl Evaluation<'_> {
         if let Some(reason) = &lever.no_grow {
             return Err(reason.clone());
         }
-        // A guest gets its loan back first, in a change of its own.
-        let repaid_at = loans::repaid_at(vm, lever, self.snapshot);
-        let to = to.min(repaid_at.unwrap_or(to));
-        if repaid_at.is_some() {
-            loans::check_repayment((vm, lever), (to, at_once), self.snapshot, learned, self.now)?;
+        // A guest gets its reclaimed memory back first, in a change of its own.
+        let returned_at = reclaimed::returned_at(vm, lever, self.snapshot);
+        let to = to.min(returned_at.unwrap_or(to));
+        if returned_at.is_some() {
+            reclaimed::check_return((vm, lever), (to, at_once), self.snapshot, learned, self.now)?;
         } else {
             self.check_obstacles(vm, lever, true, learned)?;
             // The cool-down prevents flapping. It does not apply to a VM that is short.
@@ -439,6 +439,17 @@ impl Evaluation<'_> {
         if let Some(reason) = gates::blocked(vm, self.snapshot) {
             return Err(reason);
         }
+        self.check_backoff(vm, lever, grows, learned)
+    }
+
+    /// Checks for a back-off of the lever for a growth (`grows`) or a shrink.
+    pub(super) fn check_backoff(
+        &self,
+        vm: &VmView,
+        lever: &UsableLever,
+        grows: bool,
+        learned: &Learned,
+    ) -> Result<(), Reason> {
         match learned.backs_off_until(vm.id, lever.lever, grows, self.now) {
             Some(until) => Err(Reason::BackingOff {
                 lever: lever.lever,
@@ -460,7 +471,30 @@ impl Evaluation<'_> {
     ) -> Result<Size, Reason> {
         let resource = lever.lever.resource();
 
-        // Holds and waiting times forbid the shrink entirely.
+        self.check_holds(vm, lever, cooldown, watch_end, learned)?;
+
+        let least = lever.allocation - lever.shrink_at_most;
+        let mut to = to.max(lever.stops.stop_at_least(least));
+        if resource == Resource::Memory {
+            let floor = self.memory_floor(vm)?;
+            to = to.max(lever.stops.stop_at_least(floor.into()));
+            if !lever.shrinks_to(to) {
+                return Err(Reason::KeepsMargin { floor });
+            }
+        }
+        Ok(to)
+    }
+
+    /// Checks the holds and the waiting times that forbid a shrink entirely.
+    pub(super) fn check_holds(
+        &self,
+        vm: &VmView,
+        lever: &UsableLever,
+        cooldown: Duration,
+        watch_end: Option<Moment>,
+        learned: &Learned,
+    ) -> Result<(), Reason> {
+        let resource = lever.lever.resource();
         let forbids = |hold: HandHold| hold.forbids(false);
         if let Some(hold) = learned.hand_hold(vm.id, resource, self.now, forbids) {
             return Err(hold.reason(resource));
@@ -473,19 +507,7 @@ impl Evaluation<'_> {
         if let Some(until) = watch_end {
             return Err(Reason::Watching { until });
         }
-        self.check_cooldown(vm, lever, false, cooldown, learned)?;
-
-        // The shrink is allowed: limit its size.
-        let least = lever.allocation - lever.shrink_at_most;
-        let mut to = to.max(lever.stops.stop_at_least(least));
-        if resource == Resource::Memory {
-            let floor = self.memory_floor(vm)?;
-            to = to.max(lever.stops.stop_at_least(floor.into()));
-            if !lever.shrinks_to(to) {
-                return Err(Reason::KeepsMargin { floor });
-            }
-        }
-        Ok(to)
+        self.check_cooldown(vm, lever, false, cooldown, learned)
     }
 
     /// The least memory that a shrink leaves to the guest. An error says why memory must not be taken.

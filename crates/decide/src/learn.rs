@@ -130,6 +130,9 @@ impl Evaluation<'_> {
         if resource == Resource::Memory {
             let need = usage.samples.last().map(|sample| sample.value.to_mib());
             usage.least = (usage.least).max(watchdog::least_size(vm, need.unwrap_or_default()));
+            state
+                .trace
+                .record_need(need.unwrap_or_default().into(), usage.read);
             let kills = state.kills.get_or_insert_default();
             kills.ignore_outdated_signs(&mut usage, lever.allocation);
             usage.short |= state.trace.confirm_deflation(&usage, self.now);

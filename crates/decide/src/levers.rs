@@ -58,6 +58,16 @@ impl UsableLever {
         size <= self.allocation - self.least_step_down() * NEARLY_A_STEP
     }
 
+    /// Whether the lever can shrink for the node. A pending `memory` only keeps `qm` from setting the balloon.
+    pub(super) fn can_reclaim(&self) -> bool {
+        matches!(
+            self.no_shrink,
+            None | Some(Reason::NoLever {
+                why: LeverObstacle::PendingMemory(_)
+            })
+        )
+    }
+
     /// The smallest stop of the lever that gives the guest `size`. The present allocation is not rounded.
     pub(super) fn stop_for(&self, size: Size) -> Size {
         let is_new = (size - self.allocation).0.abs() > 1e-6;

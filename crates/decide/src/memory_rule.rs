@@ -1,41 +1,170 @@
 //! The rule by which the node's memory is divided.
 //!
-//! The node keeps a buffer free above its reserve, so that a growth need not wait for a shrink. Each tick has three steps,
-//! on the figures of [`NodeMemory`]:
+//! [One account](NodeMemory) counts each managed VM with all that its balloon lets it touch. Each tick has three steps:
 //!
-//! 1. **Grant.** Up to its owner's size, a guest in need gets the memory that is really available; only its headroom
-//!    leaves out what other VMs have just got. Every other growth gets only memory that is not promised: not in any
-//!    guest's allocation, touched or not. Above the owner's size, the limits under `host` apply too, and the buffer and all
-//!    that guests of the same or a higher priority have lent stay free.
-//! 2. **Return.** Unpromised memory beyond the buffer goes to the guests that have lent, towards their fair sizes. A guest
-//!    that is far below its fair size, or whose page cache is too small, claims the difference from the others.
-//! 3. **Reclaim.** When a quarter of the buffer is used, VMs give idle memory until it is full. Starts, fresh growths,
-//!    refused needs and claims count as used, and so do the last of the ARC and the memory above pvestatd's target. Limits
-//!    never do. When the buffer is gone, VMs that are still being watched give way too. If all idle memory is too little,
-//!    VMs keep only the peak of their last minutes, and below the reserve only their need.
+//! 1. **Grant.** A guest that needs its own memory back gets any that is available. Other scale-ups get only memory that
+//!    is committed to nobody.
+//! 2. **Divide.** The node's memory is shared out in the order of [`Rank`]: needs, recent peaks, a free buffer, configured
+//!    sizes, and last what guests have above those. This gives each guest a fair size.
+//! 3. **Move.** If too little is free, guests above their fair size shrink. If more is free, guests below it grow.
 //!
-//! Reclaim follows the memory in use and ends at the full buffer. A return follows the promised memory, which is never
-//! less, and begins above the full buffer. The fair sizes for claims leave out the memory that a reclaim must still
-//! free. So under a constant load, no guest shrinks and grows again.
+//! A node on which the configured sizes fit needs no buffer, so all its guests keep those sizes. The fair sizes do not
+//! depend on who has the memory now, so under a constant load they change only when an old peak expires.
 //!
-//! [`super::stake`] says what each guest can give and get, and [`super::balance`] who is first.
+//! Reclaiming only when guests touch their memory would reduce fewer of them. But page caches fill faster than balloons
+//! inflate, and the node's OOM killer then ends a VM.
+
+use std::cmp::Reverse;
 
 use vm_autoscale_model::{Reason, ReclaimCause, Resource, Size};
 
-use super::balance::{self, Depth};
+use super::balance::{self, Party};
+use super::fair_share::Division;
 use super::node_memory::NodeMemory;
 use super::node_room::{Demand, Room};
 use super::proposal::{self, Proposal};
+use super::stake::Wish;
+
+/// The fraction of its configured size below which a VM without `deflate-on-oom` is reduced deeply. A balloon returns
+/// about 200 MiB a second, so only memory that the guest still has protects a faster program.
+const DEEP_BELOW: f64 = 0.75;
+
+/// The purposes of memory, in the order in which they get it. Each guest has its present need before these.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    /// The needs that the node has refused, and half of the buffer.
+    Urgent,
+    /// The peaks of the last hours, with headroom.
+    Peak,
+    /// The other half of the buffer.
+    Buffer,
+    /// The configured size of Windows, which takes all of it at its next boot anyway.
+    Windows,
+    /// The rest, for one priority after the other.
+    Priority(Reverse<u32>, Purpose),
+    /// See [`NodeMemory::set_aside`].
+    SetAside,
+    /// Idle memory above the configured size, or above what auto-ballooning would give.
+    Idle,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Purpose {
+    /// The configured size of a guest whose page cache was too small.
+    Cache,
+    /// See [`DEEP_BELOW`].
+    FastRise,
+    Configured,
+    /// Memory in use above the configured size. Its loss can end a process, which would not run without the agent either.
+    AboveConfigured,
+}
 
 /// Applies the rule to the `proposals` for memory.
 pub(super) fn apply(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
     grant(proposals, memory);
+
     let refused = refused_below_owners_size(proposals);
-    let claimed = match refused > Size::ZERO {
+    let needs = proposals.iter().filter_map(|p| p.refused);
+    let needs: Size = needs
+        .filter(|it| it.demand == Demand::Need)
+        .map(|it| it.extra)
+        .sum();
+    let kept_free = [
+        (Rank::Urgent, needs + memory.buffer * 0.5),
+        (Rank::Peak, refused - needs),
+        (Rank::Buffer, memory.buffer * 0.5),
+        (Rank::SetAside, memory.set_aside),
+    ];
+    let free = memory.free_after_shrinks() + balance::planned_shrinks(proposals);
+    let mut guests = balance::parties(proposals);
+    let kept = divide(&mut guests, free, &kept_free);
+
+    // While balloons are still freeing memory, a guest waits for all of its part, so that it gets it in one change.
+    let spare = memory.spare() - kept;
+    let is_ready = |it: &Party<'_>| memory.being_freed == Size::ZERO || it.lacks() <= spare;
+    let mut given = balance::share_spare(&mut guests, spare + memory.slack(), |it| {
+        is_ready(it) && is_far_below(it)
+    });
+    given += balance::share_spare(&mut guests, spare - given, |it| is_ready(it) && !it.waits());
+    memory.hand_out(given);
+
+    let lacks = kept + given - free;
+    let claimed: Size = guests
+        .iter()
+        .filter(|it| is_far_below(it))
+        .map(Party::lacks)
+        .sum();
+    let tolerated = match refused + memory.requested > Size::ZERO {
         true => Size::ZERO,
-        false => give_back(proposals, memory),
+        false => memory.slack(),
     };
-    reclaim(proposals, memory, refused, claimed);
+    if lacks + claimed > tolerated {
+        let cause = match lacks > tolerated {
+            true => memory.cause(refused),
+            false => ReclaimCause::FairShare,
+        };
+        balance::reclaim(&mut guests, lacks + claimed, cause);
+    }
+}
+
+/// Gives the `guests` their fair sizes from their own memory and the `free` one. Returns the memory that is `kept_free`.
+fn divide(guests: &mut [Party<'_>], free: Size, kept_free: &[(Rank, Size)]) -> Size {
+    let parts = Vec::from_iter(guests.iter().map(parts));
+    let above_need = guests
+        .iter()
+        .zip(&parts)
+        .map(|(guest, (need, _))| guest.has - *need);
+    let all = parts.iter().flat_map(|(_, parts)| parts).chain(kept_free);
+    let division = Division::new(free + above_need.sum(), all.copied());
+    for (guest, (need, parts)) in guests.iter_mut().zip(&parts) {
+        guest.fair = *need + division.share_of(parts);
+        guest.least = *need + division.whole_ranks().share_of(parts);
+    }
+    division.share_of(kept_free)
+}
+
+/// The size that `guest` keeps in any case, and the further memory that it asks for with each rank.
+fn parts(guest: &Party<'_>) -> (Size, [(Rank, Size); 5]) {
+    let stake = &guest.stake;
+    let rank = |purpose| Rank::Priority(Reverse(guest.proposal.priority), purpose);
+    let configured = stake.share.unwrap_or(Size::INFINITE).min(stake.configured);
+    let preferred = if stake.is_filled_at_boot {
+        (Rank::Windows, configured)
+    } else if stake.uses_cache {
+        (rank(Purpose::Cache), configured)
+    } else if stake.deflates_on_oom {
+        (rank(Purpose::FastRise), Size::ZERO)
+    } else {
+        (
+            rank(Purpose::FastRise),
+            stake.lever.stops.stop_at_least(configured * DEEP_BELOW),
+        )
+    };
+    let sizes = [
+        (Rank::Peak, stake.keeps.min(stake.configured)),
+        preferred,
+        (rank(Purpose::Configured), configured),
+        (rank(Purpose::AboveConfigured), stake.in_use),
+        (Rank::Idle, Size::INFINITE),
+    ];
+    let (need, most) = (stake.least.min(guest.has), stake.rests_at.max(guest.has));
+    let mut below = need;
+    let part = |(rank, size): (Rank, Size)| {
+        let amount = (size.min(most) - below).max(Size::ZERO);
+        below += amount;
+        (rank, amount)
+    };
+    (need, sizes.map(part))
+}
+
+/// Whether `guest` lacks so much of its fair size that others shrink for it.
+fn is_far_below(guest: &Party<'_>) -> bool {
+    let (stake, step) = (&guest.stake, balance::worthwhile(Resource::Memory));
+    let reach = stake.grows_to.filter(|_| guest.proposal.target.is_none());
+    reach.is_some_and(|reach| match stake.wish {
+        Wish::Cache(_) => guest.lacks() >= step.min(reach - guest.has),
+        _ => guest.lacks() > step.max(guest.has - stake.need),
+    })
 }
 
 /// The memory that the node has refused to guests below their owner's size.
@@ -79,84 +208,14 @@ pub(super) fn room_for(
 ) -> (Size, Size) {
     match demand {
         Demand::Need => (memory.available, Size::ZERO),
-        Demand::Headroom => (memory.after_starts, memory.available - memory.after_starts),
-        Demand::Announced => (memory.unpromised(), memory.untouched),
+        Demand::Headroom => (memory.spare(), memory.available - memory.spare()),
+        Demand::Announced => (memory.uncommitted(), memory.untouched),
         Demand::Extra => {
             let equal_or_higher = proposals.iter().filter(|p| p.priority >= priority);
             let lent: Size = equal_or_higher.map(|p| p.lent).sum();
             let lower = proposals.iter().filter(|p| p.priority < priority);
-            let idle: Size = lower.map(|p| p.reclaimable(Depth::Idle)).sum();
+            let idle: Size = lower.filter_map(|p| Some(p.stake.as_ref()?.idle())).sum();
             (memory.for_extra(lent - idle), memory.untouched + lent)
         }
     }
-}
-
-/// Returns the memory that VMs must give for the claims that remain.
-fn give_back(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) -> Size {
-    let buffer = memory.buffer;
-    memory.hand_out(balance::share_spare(
-        proposals,
-        memory.spare(),
-        buffer.size * 0.5,
-    ));
-    // The fair sizes leave out the memory that is held back, and the memory that a reclaim must still free. A claim can
-    // borrow held-back memory, up to pvestatd's target.
-    let beyond_buffer = memory.unpromised() - buffer.size;
-    let spare = (memory.spare()).max((beyond_buffer - memory.set_aside).min(Size::ZERO));
-    let usable = (memory.above_target).map_or(beyond_buffer, |above| beyond_buffer.min(-above));
-    let (given, claimed) = balance::serve_claims(proposals, spare, usable + buffer.slack());
-    memory.hand_out(given);
-
-    // A claim is served from unpromised memory. If much is promised, VMs would give far more than the claim gains.
-    let promised = memory.after_starts - memory.unpromised();
-    match claimed > Size::ZERO && promised <= buffer.size + claimed {
-        true => claimed + promised,
-        false => Size::ZERO,
-    }
-}
-
-/// The amount that VMs must give, how far they go for it, and why. `None` if the node has enough.
-fn shortage(
-    proposals: &[&mut Proposal],
-    memory: &NodeMemory,
-    refused: Size,
-    claimed: Size,
-) -> Option<(Size, Depth, ReclaimCause)> {
-    let (buffer, cause) = (memory.buffer, memory.cause(refused));
-    let freed = memory.being_freed + balance::planned_shrinks(proposals);
-    let free = memory.after_starts + freed - refused;
-    let lacks = |more: Size| (free - more < buffer.low()).then_some(buffer.size + more - free);
-    let idle = || -> Size { proposals.iter().map(|p| p.reclaimable(Depth::Idle)).sum() };
-    let above_target = memory.above_target.unwrap_or_default() - freed;
-
-    if memory.is_buffer_gone && buffer.is_gone(free + idle()) {
-        Some((buffer.size * 0.5 - free, Depth::Peaks, cause))
-    } else if let Some(amount) = lacks(Size::ZERO) {
-        Some((amount, Depth::Idle, cause))
-    } else if let Some(amount) = lacks(claimed) {
-        Some((amount, Depth::Claims, ReclaimCause::FairShare))
-    } else if above_target > buffer.slack() {
-        Some((above_target, Depth::Idle, ReclaimCause::AutoBallooning))
-    } else {
-        Some((lacks(memory.set_aside)?, Depth::Share, memory.set_aside_for))
-    }
-}
-
-fn reclaim(proposals: &mut [&mut Proposal], memory: &NodeMemory, refused: Size, claimed: Size) {
-    let Some((amount, depth, cause)) = shortage(proposals, memory, refused, claimed) else {
-        return;
-    };
-    let gives = |p: &Proposal| {
-        p.stake.as_ref().is_some_and(|stake| {
-            // pvestatd keeps its own balance among the VMs that it moves.
-            let is_pvestatds = stake.is_auto_ballooned
-                && matches!(
-                    cause,
-                    ReclaimCause::AutoBallooning | ReclaimCause::FairShare
-                );
-            // Below the reserve, the node does not wait for the next step of a lower priority.
-            !is_pvestatds && (stake.shrinks_to.is_some() || memory.available >= Size::ZERO)
-        })
-    };
-    balance::give_way(proposals, gives, (amount, depth), cause);
 }

@@ -1,12 +1,12 @@
 //! Follows the balloon of a VM, or the memory limit of a container, and tells who has moved it.
 //!
-//! The configuration file cannot tell: it lags behind a repayment, and the agent can have read it before its last change.
+//! The configuration file cannot tell: it does not have reclaimed memory. QEMU reports the size of a balloon, but not its target.
 //! A balloon also rises by itself in two cases. With `deflate-on-oom`, a guest that is out of memory takes some from it.
 //! After a reboot, the new driver starts with an empty balloon, and fills it again at once.
 
 use std::time::Duration;
 
-use vm_autoscale_model::{Amount, ChangeResult, Mib, Moment, Resource, VmView};
+use vm_autoscale_model::{Amount, ChangeResult, MemoryDemand, Mib, Moment, Resource, Size, VmView};
 
 use super::usage::Usage;
 
@@ -15,6 +15,13 @@ const AT_REST: Duration = Duration::from_secs(5);
 /// The time after a move of the balloon in which the guest's statistics can still count the reclaim that it caused: two
 /// polls of Proxmox VE, and a second for the rounding of their time.
 const RECLAIM_SHOWS: Duration = Duration::from_secs(5);
+
+/// The speed in MiB a second up to which a balloon keeps pace with a rising need. Real ones returned 215 to 292.
+const KEEPS_PACE: f64 = 150.0;
+/// The seconds of such a rise for which a guest has memory in advance: twice the time from an allocation until the balloon
+/// moves. A faster rise gains on the balloon, so it is followed from the start.
+const AHEAD: f64 = 6.0;
+const AHEAD_OF_FAST_RISE: f64 = 60.0;
 
 /// The recent sizes of one guest's memory.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -29,24 +36,120 @@ pub(super) struct MemoryTrace {
     left_target: Option<Mib>,
     /// Whether it has left the target because it was out of memory.
     has_deflated: bool,
+    /// The target that the balloon is believed to have.
+    target: Option<Mib>,
+    /// The last tick, with the uptime of the guest and the `balloon` of its file.
+    checked: Option<(Moment, Duration, Option<Mib>)>,
+    /// Whether the agent has set a balloon that pvestatd can still move.
+    overrides_pvestatd: bool,
+    /// The last need with its time, and its rise in MiB a second.
+    need: Option<(Size, Moment, Size)>,
+    /// The time of the need before the last one.
+    read_before: Option<Moment>,
+    /// The last time at which the size was seen to have risen.
+    rose: Option<Moment>,
 }
 
 impl MemoryTrace {
     /// Adds the `position` of a tick.
     pub(super) fn record_size(&mut self, vm: &VmView, position: Option<Mib>, now: Moment) {
         let Some(size) = position else { return };
+        *self = self.for_process(vm);
+        let (balloon, uptime) = (&vm.memory.balloon, vm.uptime.get().unwrap_or_default());
+        let checked = self.checked.replace((now, uptime, balloon.configured));
+        self.overrides_pvestatd &= balloon.is_automatic();
+        if checked.is_some_and(|(.., in_file)| in_file != balloon.configured)
+            && !balloon.is_automatic()
+        {
+            self.target = Some(size_at_start(vm));
+        }
+        let target = self
+            .target
+            .get_or_insert(if boots(vm) { size_at_start(vm) } else { size });
         let before = self.seen.map_or(size, |(before, _)| before);
         self.seen
             .take_if(|(_, since)| before != size || *since > now);
         self.seen.get_or_insert((size, now));
         if size < before {
-            (self.fell, self.raised_to) = (Some(now), None);
+            (self.fell, self.raised_to, *target) = (Some(now), None, size.min(*target));
+        } else if size > before {
+            self.rose = Some(now);
+            if balloon.is_automatic() {
+                *target = size.max(*target);
+            }
         }
 
         let exceeded = self.target(vm).filter(|target| size > *target);
         let stays = self.left_target == exceeded && (size >= before || self.has_deflated);
         self.left_target = exceeded.filter(|_| size > before || stays);
         self.has_deflated &= self.left_target.is_some() && stays;
+    }
+
+    /// This trace, or an empty one if `vm` has been started again since.
+    fn for_process(self, vm: &VmView) -> Self {
+        match self.checked.zip(vm.uptime.get()) {
+            Some(((_, before, _), uptime)) if uptime + AT_REST < before => Self::default(),
+            _ => self,
+        }
+    }
+
+    /// The memory that the balloon of `vm` leaves to the guest, and the size to which it is moving. If QEMU does not answer,
+    /// the last answer counts. `None` if there is none.
+    pub(super) fn size_and_target(&self, vm: &VmView, now: Moment) -> Option<(Size, Size)> {
+        let (trace, memory) = (self.for_process(vm), &vm.memory);
+        let all = memory.ceiling.get().unwrap_or(memory.configured);
+        let last = trace
+            .seen
+            .map(|(size, _)| size)
+            .or(boots(vm).then_some(all));
+        let has = match memory.balloon.device {
+            true => memory.balloon.actual.get().or(last)?,
+            false => all,
+        };
+        // At a boot, the balloon is empty until the driver runs. Linux does not touch that memory meanwhile.
+        let rested = trace
+            .seen
+            .filter(|(size, _)| *size == has)
+            .map(|(_, since)| since);
+        let emptied = rested
+            .or(trace.checked.map(|(at, ..)| at))
+            .filter(|_| has == all);
+        let reboots = emptied.is_some_and(|at| now.since(at) < MemoryDemand::BOOT);
+        let falls = last > Some(has)
+            || trace.fell.is_some_and(|at| now.since(at) < AT_REST * 2)
+            || (boots(vm) || reboots) && !memory.balloon.is_filled_at_boot;
+        let lower = trace.target.or(boots(vm).then(|| size_at_start(vm)));
+        let lower = lower.filter(|target| falls && *target < has && !trace.has_deflated);
+        let running = (vm.running_changes.iter()).rfind(|change| change.lever.moves_balloon());
+        let target = trace.rises_to(now).or(lower).unwrap_or(has);
+        Some((
+            has.into(),
+            running.map_or(target.into(), |change| change.to.into()),
+        ))
+    }
+
+    /// Adds the `need` that the guest had at the time `read`.
+    pub(super) fn record_need(&mut self, need: Size, read: Moment) {
+        let rise = match self.need {
+            Some((_, at, _)) if at == read => return,
+            Some((before, at, _)) => (need - before) / read.since(at).as_secs_f64().max(1.0),
+            None => Size::ZERO,
+        };
+        self.read_before = self.need.map(|(_, at, _)| at);
+        self.need = Some((need, read, rise.max(Size::ZERO)));
+    }
+
+    /// The rise of the need in MiB a second, and the memory that the guest must have in advance for it.
+    pub(super) fn rise(&self) -> (Size, Size) {
+        let rise = self.need.map_or(Size::ZERO, |(.., rise)| rise);
+        (
+            rise,
+            rise * if rise.0 > KEEPS_PACE {
+                AHEAD_OF_FAST_RISE
+            } else {
+                AHEAD
+            },
+        )
     }
 
     /// Stores a change of the agent.
@@ -58,6 +161,8 @@ impl MemoryTrace {
             .change
             .grows()
             .then(|| self.raised_to.map_or(to, |it| it.max(to)));
+        self.target = self.raised_to.or(Some(to));
+        self.overrides_pvestatd = done.change.lever.moves_balloon();
         // The next size is compared with the result of the change.
         if let Some(Amount::Memory(size)) = done.now.get() {
             self.seen = Some((size, done.at));
@@ -70,13 +175,11 @@ impl MemoryTrace {
     /// The highest target that the balloon can have, if the guest can leave it.
     fn target(&self, vm: &VmView) -> Option<Mib> {
         let balloon = &vm.memory.balloon;
-        let configured = balloon.configured;
-        let configured =
-            configured.filter(|_| balloon.deflates_on_oom && !balloon.is_automatic())?;
+        let last = (self.target).filter(|_| balloon.deflates_on_oom && !balloon.is_automatic())?;
         let running = vm.running_changes.iter();
         let running = running.filter(|change| change.lever.resource() == Resource::Memory);
         let running = running.map(|change| Mib::from_f64(change.to.value()));
-        Some(running.chain(self.raised_to).fold(configured, Mib::max))
+        Some(running.fold(last, Mib::max))
     }
 
     /// Returns whether `usage` is the first to show that the guest has left its target because it was out of memory: it
@@ -96,7 +199,15 @@ impl MemoryTrace {
 
     /// Whether the balloon has made the guest reclaim memory in the time that its statistics of `read` cover.
     pub(super) fn explains_reclaim(&self, read: Moment) -> bool {
-        (self.fell).is_some_and(|fell| read.since(fell).max(fell.since(read)) <= RECLAIM_SHOWS)
+        let last = self.need.map(|(_, at, _)| at).filter(|at| *at != read);
+        let from = last.or(self.read_before).unwrap_or(read);
+        (self.fell).is_some_and(|fell| from.since(fell).max(fell.since(read)) <= RECLAIM_SHOWS)
+    }
+
+    /// Whether the size has risen until the last tick, and not since.
+    pub(super) fn has_stopped_rising(&self, now: Moment) -> bool {
+        self.rose
+            .is_some_and(|at| at < now && now.since(at) < Duration::from_secs(2))
     }
 
     /// The time for which the size has not changed.
@@ -105,9 +216,9 @@ impl MemoryTrace {
             .map_or(Duration::ZERO, |(_, since)| now.since(since))
     }
 
-    /// The target of the agent's last growth, unless the size has fallen since.
-    pub(super) fn raised_to(&self) -> Option<Mib> {
-        self.raised_to
+    /// Whether the agent has set a balloon that pvestatd can still move.
+    pub(super) fn overrides_pvestatd(&self) -> bool {
+        self.overrides_pvestatd
     }
 
     /// Whether the size is the target of the agent's last growth.
@@ -120,4 +231,17 @@ impl MemoryTrace {
         let (size, _) = self.seen?;
         (self.raised_to).filter(|to| size < *to && self.rested(now) < AT_REST)
     }
+}
+
+/// Whether the balloon of `vm` can still be on its way to [`size_at_start`].
+fn boots(vm: &VmView) -> bool {
+    !vm.resumed && vm.uptime.get().is_some_and(|up| up < MemoryDemand::BOOT)
+}
+
+/// The target that Proxmox VE gives to the balloon at a start (QemuServer.pm: vm_start_nolock).
+fn size_at_start(vm: &VmView) -> Mib {
+    let balloon = vm.memory.balloon.configured;
+    balloon
+        .filter(|size| *size > Mib::ZERO)
+        .unwrap_or(vm.memory.configured)
 }

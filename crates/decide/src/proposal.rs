@@ -22,6 +22,8 @@ pub(super) struct Proposal {
     pub(super) recommended: Option<Box<Change>>,
     pub(super) kind: GuestKind,
     pub(super) priority: u32,
+    /// Whether the mode lets the agent change the guest.
+    pub(super) is_automatic: bool,
     /// Whether the VM is short of the resource, or below its minimum.
     pub(super) urgent: bool,
     /// Whether the VM uses its whole allocation, or the guest shows a shortage or has little free memory.
@@ -42,6 +44,8 @@ pub(super) struct Proposal {
     pub(super) needed: Size,
     /// The part of its owner's size that the agent has taken from the VM, even if it is not measured now. Zero for CPU.
     pub(super) lent: Size,
+    /// The size below which the guest goes only for the node; `None` if it follows its need, or is not measured.
+    pub(super) rests_at: Option<Size>,
     /// The allocation that the guest can give to the node, or get back from it.
     pub(super) stake: Option<Stake>,
     /// The time of the reading, if this reading calls for a shrink.
@@ -105,6 +109,7 @@ impl Proposal {
             recommended: None,
             kind: vm.kind(),
             priority: 0,
+            is_automatic: false,
             urgent: false,
             starved: false,
             last_change: None,
@@ -115,6 +120,7 @@ impl Proposal {
             owed: Size::ZERO,
             needed: Size::ZERO,
             lent: Size::ZERO,
+            rests_at: None,
             stake: None,
             low_reading: None,
             reclaimable_reading: None,
@@ -189,7 +195,7 @@ impl Proposal {
             kind: self.kind,
             urgent: self.urgent,
             // A guest in need takes any memory that the node has.
-            was_refused: self.was_refused && !matches!(demand, Demand::Need | Demand::Headroom),
+            was_refused: self.was_refused && demand != Demand::Need,
         })
     }
 
@@ -198,7 +204,7 @@ impl Proposal {
         let earlier = self.part(request.demand).0;
         let granted = match grant {
             Err(reason) if earlier == Size::ZERO => {
-                (self.refused, self.target) = (Some(request), None);
+                (self.refused, self.target, self.stake) = (Some(request), None, None);
                 self.verdict.reason = reason;
                 return;
             }

@@ -5,12 +5,14 @@ use std::time::Duration;
 use vm_autoscale_model::{GuestKind, Mib, Mode, Reason, Resource, Size, VmView};
 
 use super::answer::PolicyAnswer;
+use super::balance::worthwhile;
 use super::engine::Evaluation;
 use super::learned::{HandHold, Learned};
 use super::levers::UsableLever;
-use super::node_memory::{auto_ballooning_minimum, falling, is_filling, is_starting};
+use super::node_memory::{NodeMemory, auto_ballooning_minimum};
 use super::node_room::{pending_growth, pending_release};
 use super::range::{Range, is_moved_by_proxmox};
+use super::reclaimed;
 use super::usage::current_usage;
 
 /// The cool-down after a shrink for a VM that gives way: two readings of its memory at the new size.
@@ -21,49 +23,43 @@ const LEAST_CALM: Duration = Duration::from_secs(30);
 const ABOVE_MARGIN: Mib = Mib(512);
 
 /// The allocation that a guest can give to the node, or get from it.
+#[derive(Clone)]
 pub(super) struct Stake {
     pub(super) lever: UsableLever,
     /// The allocation after the running changes, or after the growth that the guest has asked for.
     pub(super) has: Size,
-    /// The part of `has` whose removal frees room on the node.
-    pub(super) holds: Size,
-    /// The size for the guest's peak. The rest is idle.
-    pub(super) keeps: Size,
-    /// The size for the peak of the last minutes.
+    /// The size below which the node takes nothing.
     pub(super) least: Size,
+    /// The size for the peak of the last minutes.
+    pub(super) in_use: Size,
+    /// The size for the peak of the last hours. The rest is idle.
+    pub(super) keeps: Size,
+    pub(super) configured: Size,
     /// See [`Evaluation::size_by_pvestatd`].
     pub(super) share: Option<Size>,
-    /// The size of the guest on a node with room.
+    /// The size of the guest on a node with enough capacity.
     pub(super) rests_at: Size,
     /// The present need.
     pub(super) need: Size,
-    pub(super) lends: Lends,
-    /// The smallest size that one change can reach, if the VM can give way now.
+    /// Whether the guest can shrink: now, or after its running change, its cool-down or its watch time.
+    pub(super) gives: bool,
+    /// The smallest size that one change can reach, if the guest can shrink now.
     pub(super) shrinks_to: Option<Size>,
     /// The largest size that one change can reach, if the guest can get allocation now.
     pub(super) grows_to: Option<Size>,
     pub(super) wish: Wish,
     /// Whether the page cache of the guest was too small recently.
     pub(super) uses_cache: bool,
-    /// Whether pvestatd moves the balloon.
-    pub(super) is_auto_ballooned: bool,
-}
-
-/// Whether a guest gives way.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Lends {
-    /// Now, or after its running change or its cool-down.
-    Yes,
-    /// When the buffer is gone: the VM is still being watched.
-    AsLastResort,
-    No,
+    /// See [`vm_autoscale_model::Balloon`] for both.
+    pub(super) deflates_on_oom: bool,
+    pub(super) is_filled_at_boot: bool,
 }
 
 /// The purpose for which a guest takes spare room.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Wish {
     /// It gets back what it has lent. This `waits` for a while after any VM gave way.
-    Repayment { waits: bool },
+    Return { waits: bool },
     /// It grows for its need anyway, and the next growth can be too late in a fast rise.
     Rise,
     /// It has just started with less than its owner's size.
@@ -87,66 +83,72 @@ impl Evaluation<'_> {
         if settings.mode != Mode::Auto || lever.shrinks_to(range.top) {
             return None;
         }
+        let state = learned.state(vm.id, resource);
         let floor = match resource {
-            Resource::Memory => self.memory_floor(vm).map_or(Size::ZERO, Size::from),
+            Resource::Memory => self.memory_floor(vm).map_or(lever.allocation, Size::from),
             Resource::Cpu => Size::ZERO,
         };
-        let stop = |size| (range.stop_for(lever, size)).max(lever.stops.stop_at_least(floor));
+        let ahead = floor + state.trace.rise().1;
+        let stop = |size| (range.stop_for(lever, size)).max(lever.stops.stop_at_least(ahead));
         // Below the reserve, the node is about to kill a VM. A guest that does not grow then keeps only its need.
         let is_critical = (self.memory).is_some_and(|memory| memory.available < Size::ZERO);
-        let least = match floor > Size::ZERO && is_critical && sizes.least < Size::INFINITE {
+        let in_use = match floor > Size::ZERO && is_critical && sizes.least < Size::INFINITE {
             true => stop(sizes.least.min(floor + Size::from(ABOVE_MARGIN) * 0.5)),
             false => stop(sizes.least),
         };
-        let (lends, shrinks_to) = self.next_step_down(vm, lever, least, learned);
+        let configured = lever.owners_size(vm).max(range.bottom);
+        // A guest with `deflate-on-oom` would take used memory back at once.
+        let yields_used = lever.lever.moves_balloon()
+            && !vm.memory.balloon.deflates_on_oom
+            && self.memory.is_some_and(NodeMemory::takes_used_memory);
+        let least = match (vm.kind(), resource) {
+            // Up to its configured size, a container counts with its usage, so a lower limit frees nothing.
+            (GuestKind::Lxc, Resource::Memory) => in_use.max(configured),
+            (GuestKind::Lxc, Resource::Cpu) => Size::INFINITE,
+            _ if yields_used => in_use.min(configured),
+            _ => in_use,
+        };
+        let (gives, shrinks_to) = self.next_step_down(vm, lever, least, learned);
 
         let resting = self.resting_size(vm, lever, range.top);
         let calm = settings.cooldown.down.max(LEAST_CALM);
         let waits = learned.gave_way(resource, calm, self.now);
         let owed = resting.filter(|size| is_held_below(vm, lever, *size));
-        let wish = (sizes.wish).or(owed.map(|size| (size, Wish::Repayment { waits })));
+        let wish = (sizes.wish).or(owed.map(|size| (size, Wish::Return { waits })));
         let share = self
             .size_by_pvestatd(vm, floor.to_mib())
             .filter(|_| resource == Resource::Memory);
         let share = share.map(|size| lever.stops.stop_at_most(size));
-        let size = wish.map(|(size, _)| size.min(share.unwrap_or(size)));
+        // The share follows the node's usage, and a small rise of it is not worth a change.
+        let size = wish.and_then(|(size, _)| match share.filter(|share| *share < size) {
+            Some(share) => (share >= lever.allocation + worthwhile(resource)).then_some(share),
+            None => Some(size),
+        });
         let grows_to = size.and_then(|size| self.next_step_up(vm, lever, size, learned));
-        if lends == Lends::No && grows_to.is_none() {
+        if !gives && grows_to.is_none() {
             return None;
         }
 
-        let state = learned.state(vm.id, resource);
-        let release = match resource {
-            Resource::Memory => falling(vm, state, self.now),
-            Resource::Cpu => pending_release(vm, resource),
+        let moves_by = match state.trace.size_and_target(vm, self.now) {
+            Some((has, target)) if lever.lever.moves_balloon() => target - has,
+            _ => pending_growth(vm, resource) - pending_release(vm, resource),
         };
-        let has = lever.allocation + pending_growth(vm, resource) - release;
-        let mut stake = Stake {
+        let has = lever.allocation + moves_by;
+        let size = size.filter(|_| grows_to.is_some() || moves_by != Size::ZERO);
+        Some(Stake {
+            least: if gives { least } else { has },
+            in_use,
             keeps: stop(sizes.keeps),
-            least,
+            configured,
             share,
-            rests_at: (resting.unwrap_or_default().max(has)).max(grows_to.unwrap_or_default()),
-            lends,
+            rests_at: size.unwrap_or(lever.allocation.min(configured)).max(has),
+            gives,
             shrinks_to,
             grows_to,
-            wish: wish.map_or(Wish::Repayment { waits }, |(_, wish)| wish),
+            wish: wish.map_or(Wish::Return { waits }, |(_, wish)| wish),
             uses_cache: state.keep_cache_until.is_some(),
             ..Stake::fixed(vm, lever, has)
-        };
-        if resource == Resource::Memory {
-            // Above the owner's size, a VM keeps only what it uses: the others must not lend for its old peak.
-            let own = lever.owners_size(vm).max(least);
-            (stake.keeps, stake.rests_at) = (stake.keeps.min(own), stake.rests_at.min(own));
-            if let Some(resident) = vm
-                .memory
-                .resident
-                .get()
-                .filter(|_| !is_filling(vm, state, self.now))
-            {
-                stake.holds = has.min(resident.into());
-            }
-        }
-        Some(stake)
+        })
     }
 
     /// The stake of a VM whose balloon grows to `to` for its need: the same change can return all that it has lent.
@@ -180,58 +182,50 @@ impl Evaluation<'_> {
 
     /// Whether `resource` is memory, and the node has hardly any left.
     pub(super) fn is_buffer_gone(&self, resource: Resource) -> bool {
-        resource == Resource::Memory && self.memory.is_some_and(|memory| memory.is_buffer_gone)
+        resource == Resource::Memory && self.memory.is_some_and(NodeMemory::is_buffer_gone)
     }
 
-    /// Whether the guest gives way down to `least`, and its next size on that way if it can shrink now.
+    /// Whether the guest can shrink towards `least`, and its next size on that way if it can do so now.
     fn next_step_down(
         &self,
         vm: &VmView,
         lever: &UsableLever,
         least: Size,
         learned: &Learned,
-    ) -> (Lends, Option<Size>) {
-        // A container counts with its usage, so a lower limit frees no room.
-        if !lever.shrinks_to(least) || lever.no_shrink.is_some() || vm.kind() == GuestKind::Lxc {
-            return (Lends::No, None);
+    ) -> (bool, Option<Size>) {
+        if !lever.shrinks_to(least) || !lever.can_reclaim() {
+            return (false, None);
         }
         let resource = lever.lever.resource();
         let is_urgent = self.is_buffer_gone(resource);
 
         // The cool-down prevents flapping, and a further shrink is no flapping. A cache does not grow into the freed room.
         let state = learned.state(vm.id, resource);
-        let continues = state.last_shrink == state.last_change;
         let usual = self.vm_settings().cooldown.down;
-        let cooldown = if is_urgent && (continues || is_starting(vm)) {
+        let cooldown = if is_urgent {
             Duration::ZERO
-        } else if is_urgent || continues || state.keep_cache_until.is_some() {
+        } else if state.last_shrink == state.last_change || state.keep_cache_until.is_some() {
             usual.min(BETWEEN_STEPS)
         } else {
             usual
         };
+        let watch = self.watch_end(vm, resource, learned).filter(|_| !is_urgent);
 
-        // A balloon takes the memory that the guest has never touched first, so the guest does not notice that part.
-        let mut lever = lever.clone();
-        if let Some(touched) = vm
-            .memory
-            .touched
-            .get()
-            .filter(|_| lever.lever.moves_balloon())
-        {
-            let untouched = lever.allocation - touched.into();
-            lever.shrink_at_most = lever.shrink_at_most.max(untouched);
-        }
-
-        let step = (self.check_obstacles(vm, &lever, false, learned))
-            .and_then(|()| self.shrink(vm, &lever, least, cooldown, None, learned));
-        let is_watched = !is_urgent && self.watch_end(vm, resource, learned).is_some();
+        // A balloon gets its whole target at once. It is stopped on its way if the guest comes to need the memory.
+        let step = match lever.lever.moves_balloon() {
+            true => (self.check_backoff(vm, lever, false, learned))
+                .and_then(|()| reclaimed::check_reclaim(vm, self.snapshot))
+                .and_then(|()| self.check_holds(vm, lever, cooldown, watch, learned))
+                .map(|()| least),
+            false => (self.check_obstacles(vm, lever, false, learned))
+                .and_then(|()| self.shrink(vm, lever, least, cooldown, watch, learned)),
+        };
         match step {
-            Ok(_) | Err(Reason::InProgress | Reason::CoolingDown { .. }) if is_watched => {
-                (Lends::AsLastResort, None)
+            Ok(to) => (true, Some(to)),
+            Err(Reason::InProgress | Reason::CoolingDown { .. } | Reason::Watching { .. }) => {
+                (true, None)
             }
-            Ok(to) => (Lends::Yes, Some(to)),
-            Err(Reason::InProgress | Reason::CoolingDown { .. }) => (Lends::Yes, None),
-            Err(_) => (Lends::No, None),
+            Err(_) => (false, None),
         }
     }
 
@@ -284,19 +278,26 @@ impl Stake {
         Self {
             lever: lever.clone(),
             has,
-            holds: has,
+            in_use: has,
+            configured: lever.owners_size(vm),
             keeps: has,
             least: has,
             share: None,
             rests_at: has,
             need: current_usage(vm, lever.lever),
-            lends: Lends::No,
+            gives: false,
             shrinks_to: None,
             grows_to: None,
             wish: Wish::Rise,
             uses_cache: false,
-            is_auto_ballooned: lever.lever.moves_balloon() && is_moved_by_proxmox(vm),
+            deflates_on_oom: vm.memory.balloon.deflates_on_oom,
+            is_filled_at_boot: vm.memory.balloon.is_filled_at_boot,
         }
+    }
+
+    /// The allocation that the guest can give without losing its recent peak.
+    pub(super) fn idle(&self) -> Size {
+        (self.has - self.keeps.max(self.least)).max(Size::ZERO)
     }
 }
 

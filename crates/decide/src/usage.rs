@@ -129,14 +129,15 @@ const RESERVED_LEAST: Mib = Mib(512);
 fn max_plausible_need(vm: &VmView) -> Result<Mib, Missing> {
     let original = vm.owner_settings.most_memory();
     match &vm.memory.touched {
-        // A migration does not copy pages that contain only zeros (QEMU, `migration/ram.c`), so the node cannot see that the
-        // guest uses them. Such a guest must still get the memory back that it would have without the agent.
-        Reading::Known { value, .. } if vm.resumed && usable_memory(vm) < original => {
+        // The node sees neither reserved huge pages nor, after a migration, pages of zeros (QEMU, `migration/ram.c`). Up to its
+        // configured size, a guest only asks for what it would have without the agent, so it is believed.
+        Reading::Known { value, .. } if usable_memory(vm) + Mib(1) < original => {
             Ok((*value + reserved(vm)).max(original))
         }
         Reading::Known { value, .. } => Ok(*value + reserved(vm)),
         // The node's kernel itself measures the need of a container, and a pinned guest occupies all of its memory.
         Reading::Unknown(_) if vm.container.is_some() || vm.memory.pinned => Ok(Mib(u64::MAX)),
+        Reading::Unknown(_) if usable_memory(vm) + Mib(1) < original => Ok(original),
         Reading::Unknown(why) => Err(Missing::Occupied(why.clone())),
     }
 }

@@ -17,6 +17,8 @@ pub struct NodeMemory {
     pub arc_reclaimable: Mib,
     /// The swap space in use.
     pub swapped: Mib,
+    /// All swap space.
+    pub swap: Mib,
 }
 
 impl NodeMemory {
@@ -60,6 +62,7 @@ impl NodeMemory {
             total: field("MemTotal")?,
             available: field("MemAvailable")?,
             arc_reclaimable,
+            swap: swap("SwapTotal"),
             swapped: swap("SwapTotal").saturating_sub(swap("SwapFree")),
         })
     }

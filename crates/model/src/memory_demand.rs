@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::{Mib, Percent, VmId};
+use crate::{Mib, Percent, VmId, VmView};
 
 /// The demands on the node's memory beside those of the managed guests.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct MemoryDemand {
     /// The part of [`Unselected::untouched`](crate::Unselected::untouched) that belongs to VMs that have just started
-    /// or are migrating in. It also has the memory above its `balloon` that a managed Windows VM touches while it boots.
+    /// or are migrating in.
     pub starting: Mib,
     /// The guests that run or are migrating in, and are not among the managed guests of this node.
     pub running: BTreeSet<VmId>,
@@ -27,6 +27,8 @@ pub struct MemoryDemand {
     pub arc: Mib,
     /// The swap space in use.
     pub swapped: Mib,
+    /// All swap space.
+    pub swap: Mib,
     /// Whether the node has swapped out or stalled on memory in the last seconds.
     pub is_strained: bool,
     /// The auto-ballooned VMs that did not opt in, and pvestatd's target. `None` is the same as the default.
@@ -37,6 +39,32 @@ impl MemoryDemand {
     /// The time after its start in which a VM can have all its `memory`, whatever its `balloon`. Windows writes to all of
     /// it then.
     pub const BOOT: Duration = Duration::from_secs(60);
+}
+
+/// What the QEMU process of a VM means for the node's memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RunPhase {
+    /// `vzdump` has started the process to read the disks of a stopped VM (VZDump/QemuServer.pm:
+    /// enforce_vm_running_for_backup). It occupies about 40 MiB, and the VM counts as stopped.
+    OnlyBackup,
+    /// The guest is about to touch its memory.
+    Starting,
+    /// The guest has had the time to boot.
+    Running,
+}
+
+impl RunPhase {
+    /// The phase of a VM with this `lock`, whose process has run for `uptime`. A backup in stop mode boots the guest under
+    /// its lock, so only `has_executed` tells it from the backup of a stopped VM.
+    pub fn of(lock: Option<&str>, uptime: Duration, has_executed: impl FnOnce() -> bool) -> Self {
+        if lock == Some("backup") && !has_executed() {
+            Self::OnlyBackup
+        } else if uptime < VmView::LONGEST_BOOT {
+            Self::Starting
+        } else {
+            Self::Running
+        }
+    }
 }
 
 /// Memory that is held free for a start. It counts as a VM that has started and touched nothing yet.

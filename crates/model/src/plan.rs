@@ -11,7 +11,8 @@ use crate::{
 };
 
 use super::{
-    GrowthLimit, KnownPeak, Loans, MemoryAccount, Missing, Outlook, ProgramQuestion, Reason, Size,
+    GrowthLimit, KnownPeak, MemoryAccount, Missing, Outlook, ProgramQuestion, Reason, Reclaimed,
+    Size,
 };
 
 /// The changes and verdicts of one tick.
@@ -26,9 +27,9 @@ pub struct Plan {
     pub recommended: Vec<Change>,
     /// The growths of guests that are short. They can use the reserved slot.
     pub urgent: BTreeSet<(VmId, Resource)>,
-    /// The guests below their owner's size.
+    /// The guests below their configured size.
     #[serde(skip)]
-    pub loans: Loans,
+    pub reclaimed: Reclaimed,
     /// The options that people changed by hand, with the time for which the agent keeps them. Each edit appears once.
     pub by_hand: Vec<HeldByHand>,
     /// The memory that guests of the node may use but do not occupy yet.
@@ -84,12 +85,15 @@ impl Plan {
 pub struct MemoryRoom {
     /// The memory that is left after all that guests have and have not yet touched, and after the room requests.
     pub can_start: Mib,
-    /// The same if all VMs gave way as far as they can.
+    /// The same after reclaiming all idle memory, within the safe limit of overcommit.
     pub can_start_after_giving_way: Mib,
     /// The memory that is still missing for starts, room requests and refused growths.
     pub lacks: Mib,
     /// The part of `lacks` that no VM can give.
     pub lacks_after_giving_way: Mib,
+    /// How far the node is overcommitted, and how far that is safe.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overcommit: Option<crate::Overcommit>,
 }
 
 /// A node that has too little memory for its guests.

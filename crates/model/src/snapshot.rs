@@ -192,7 +192,7 @@ pub struct VmView {
     pub can: Capabilities,
     /// The states of the levers.
     pub levers: Vec<LeverState>,
-    /// The levers whose configured value is the agent's, and not the owner's.
+    /// The levers that have a value of the agent, in the file or in the running guest.
     pub set_by_agent: Vec<Lever>,
     /// The CPU of the guest.
     pub cpu: CpuView,
@@ -234,8 +234,8 @@ pub struct ContainerView {
     /// The last time at which the kernel had to reclaim memory that the container uses: reclaim at the limit, refaults
     /// of file pages, or processes that waited for memory.
     pub squeezed: Option<Moment>,
-    /// The memory that is reserved on the node for sudden growth of the container. Its limit does not count as
-    /// promised, because nodes usually promise containers more than they have.
+    /// The memory that is reserved on the node for sudden growth of the container. Its configured limit is not
+    /// committed, because the limits of a node's containers usually add up to more than it has.
     pub growth_room: Mib,
 }
 
@@ -376,6 +376,8 @@ pub struct Balloon {
     /// Whether the running guest takes memory out of the balloon before it kills a program (QEMU's `deflate-on-oom`).
     /// `actual` then rises above `configured` without a change.
     pub deflates_on_oom: bool,
+    /// Whether the guest writes to all its memory at each boot, before its balloon driver runs. Windows does.
+    pub is_filled_at_boot: bool,
 }
 
 impl Balloon {

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use crate::{Change, ChangeResult, Mib, Outcome, Plan, Reason, Repayment, VmId};
+use crate::{Change, ChangeResult, LiveSize, Mib, Outcome, Plan, Reason, VmId};
 
 /// The interval of the samples, and so the shortest time between two ticks.
 pub const SAMPLE_EVERY: Duration = Duration::from_secs(1);
@@ -38,8 +38,8 @@ pub trait Runner {
     fn is_changing(&self, vm: VmId) -> bool;
     /// Starts `change` if a slot is free for it. Returns whether it has started.
     fn try_begin(&mut self, change: &Change, is_urgent: bool) -> bool;
-    /// Starts `change`, which is `repayment`. It needs no slot.
-    fn repay(&mut self, change: &Change, repayment: Repayment);
+    /// Starts `change`, which sets the size `live`. It needs no slot.
+    fn set_live(&mut self, change: &Change, live: LiveSize);
 }
 
 /// The reasons for the next tick.
@@ -80,12 +80,12 @@ impl Schedule {
     }
 
     /// Starts the changes of `plan` in their order: at most one for each guest, and none for a guest on which a command is
-    /// working. A repayment always starts. The verdict of a postponed change gets the reason.
+    /// working. A change that needs no command always starts. The verdict of a postponed change gets the reason.
     pub fn begin_changes(&mut self, plan: &mut Plan, runner: &mut impl Runner) {
         (self.postponed, self.has_news) = (None, false);
         for change in plan.changes.clone() {
-            if let Some(repayment) = plan.loans.repayment(&change) {
-                runner.repay(&change, repayment);
+            if let Some(live) = plan.reclaimed.live_size(&change) {
+                runner.set_live(&change, live);
                 continue;
             }
             if runner.is_reserved(change.vm) {
@@ -242,7 +242,7 @@ impl Runner for VirtualRunner {
         begins
     }
 
-    fn repay(&mut self, change: &Change, _: Repayment) {
+    fn set_live(&mut self, change: &Change, _: LiveSize) {
         self.running.push((change.clone(), self.now));
     }
 }

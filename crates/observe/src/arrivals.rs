@@ -38,11 +38,14 @@ impl Arrivals {
             if guest.owner == *node || was_leaving.contains(vm) {
                 self.leaving.insert(*vm);
             } else if layout.scope(*vm).exists() {
-                let size = match config.is_auto_ballooned() {
+                let used = Cgroup::new(layout, *vm).memory().ok();
+                // The `balloon` of an auto-ballooned VM is only its minimum, also after an agent has set `shares: 0`.
+                let has_more = used
+                    .is_some_and(|used| used.occupied(config) > config.memory_given() + Mib(512));
+                let size = match config.is_auto_ballooned() || has_more {
                     true => config.memory,
                     false => config.memory_given(),
                 };
-                let used = Cgroup::new(layout, *vm).memory().ok();
                 let lacks = unoccupied_memory(used, config, config.is_pinned(), size);
                 arriving.push((*vm, lacks));
             }

@@ -70,6 +70,7 @@ impl Readings {
         for (id, vm) in &mut vms {
             vm.hold = cluster.holds.get(id).cloned();
             vm.fails_over = cluster.fails_over.contains(id);
+            let in_file = vm.owner_settings.most_memory();
             if let Some(owner) = cluster.owners.get(id) {
                 vm.set_by_agent = levers_set_by_agent(vm, &cluster);
                 // The agent never changes `cores` of a VM, so the present value is the owner's.
@@ -82,6 +83,18 @@ impl Readings {
                 if vm.memory.balloon.most.is_some() && !vm.levers.is_empty() {
                     vm.levers = lever_states(vm, self.at);
                 }
+            }
+            // Reclaimed memory leaves no record. Unless pvestatd moves the balloon, only an agent takes it below the file's size.
+            let balloon = &vm.memory.balloon;
+            let is_reduced = balloon
+                .actual
+                .get()
+                .is_some_and(|has| has + Mib(1) < in_file);
+            let is_taken_over = balloon.shares == Some(0) && vm.owner_settings.shares != Some(0);
+            if (is_reduced && !balloon.is_automatic() || is_taken_over)
+                && !vm.set_by_agent.contains(&Lever::Balloon)
+            {
+                vm.set_by_agent.push(Lever::Balloon);
             }
         }
         let quorate = match cluster.silent {

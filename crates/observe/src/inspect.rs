@@ -9,7 +9,7 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{CpuTimes, NodeMemory, clock, pools};
 use vm_autoscale_model::{
     Capabilities, Capability, CapabilityCause, GuestKind, Limits, Mib, Moment, NodeName,
-    OwnerSettings, Power, Reading, VmId, VmName, VmSettings,
+    OwnerSettings, Power, Reading, RunPhase, VmId, VmName, VmSettings,
 };
 use vm_autoscale_pve::advice::{advise_running, growth_range};
 use vm_autoscale_pve::ladder::ModuleLimits;
@@ -176,6 +176,15 @@ pub struct VmReadings {
     pub deflates_on_oom: bool,
 }
 
+/// The memory that the balloon leaves to a running VM, if that is less than its `config` says. No file shows reclaimed memory.
+pub async fn reduced_balloon(layout: &Layout, vm: VmId, config: &VmConfig) -> Option<Mib> {
+    if config.container.is_some() || !config.has_balloon() {
+        return None;
+    }
+    let balloon = vm_autoscale_pve::qmp::query_balloon(&layout.qmp_socket(vm)).await;
+    Some(balloon.ok()??.actual).filter(|has| *has + Mib(1) < config.memory_given())
+}
+
 impl VmReadings {
     /// Reads the VM `vm`, which has this `config`.
     ///
@@ -183,8 +192,10 @@ impl VmReadings {
     /// The configuration has a fault, or it is unknown whether the VM runs.
     pub async fn read(layout: &Layout, vm: VmId, config: &VmConfig) -> Result<Self, String> {
         check_readable(vm, config)?;
+        let lock = config.lock.clone();
         let read = move |layout: &Layout| {
             let process = QemuProcess::find(layout, vm).map_err(|e| e.to_string())?;
+            let process = process.filter(|it| it.phase(lock.as_deref()) != RunPhase::OnlyBackup);
             Ok(process.map(|process| {
                 let threads = process.vcpu_threads().map(|threads| threads.len() as u32);
                 (threads.ok(), process.deflates_on_oom())

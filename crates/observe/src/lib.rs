@@ -30,7 +30,7 @@ pub use assemble::{DaemonInputs, Readings};
 pub use blocking_worker::BlockingWorker;
 pub use inspect::{
     AUTO_BALLOONING, ContainerReadings, Inspection, VmReadings, inspect, inspect_for_owner,
-    start_nodes,
+    reduced_balloon, start_nodes,
 };
 pub use observer::Observer;
 pub use once::snapshot_of_node;

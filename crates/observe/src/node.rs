@@ -12,8 +12,8 @@ use super::strain::Strain;
 /// The time over which CPU usage is averaged. One idle second on a busy node is no room for growth.
 const CPU_MEAN_SPAN: Duration = Duration::from_secs(10);
 
-/// A smaller rise of the available memory can wait for the next regular reading of the guests.
-const NOTABLY_FREED: Mib = Mib(256);
+/// A smaller change of the available memory can wait for the next regular reading of the guests.
+const NOTABLE: Mib = Mib(256);
 
 /// The state between readings.
 #[derive(Debug)]
@@ -23,8 +23,8 @@ pub(super) struct Node {
     /// The number of logical CPUs, and their capacity in performance cores.
     capacity: Option<(Cores, Cores)>,
     strain: Strain,
-    /// The least available memory since [`Self::has_freed_memory`] was last true.
-    least_available: Option<Mib>,
+    /// The least and the most available memory since [`Self::has_memory_moved`] was last true.
+    available: Option<(Mib, Mib)>,
 }
 
 impl Default for Node {
@@ -34,7 +34,7 @@ impl Default for Node {
             recent: RecentCounters::spanning(CPU_MEAN_SPAN),
             capacity: None,
             strain: Strain::default(),
-            least_available: None,
+            available: None,
         }
     }
 }
@@ -65,6 +65,7 @@ impl Node {
         };
         let (memory_total, memory_available) = match NodeMemory::read(&layout.proc()) {
             Ok(memory) => {
+                demand.swap = memory.swap;
                 (demand.arc, demand.swapped) = (memory.arc_reclaimable, memory.swapped);
                 (
                     memory.total,
@@ -84,17 +85,18 @@ impl Node {
         }
     }
 
-    /// Whether the available memory has risen notably. A guest may have freed it and may touch it again, so the memory of
-    /// all guests must be read now: with their older readings, it would count as promised to nobody.
-    pub(super) fn has_freed_memory(&mut self, layout: &Layout) -> bool {
+    /// Whether the available memory has changed notably, so that the memory of all guests must be read now. With their older
+    /// readings, memory that a guest has freed would count as committed to nobody, and memory that it has touched twice.
+    pub(super) fn has_memory_moved(&mut self, layout: &Layout) -> bool {
         let Ok(memory) = NodeMemory::read(&layout.proc()) else {
             return false;
         };
         let now = memory.free();
-        let least = self.least_available.map_or(now, |least| least.min(now));
-        let has_freed = now >= least + NOTABLY_FREED;
-        self.least_available = Some(if has_freed { now } else { least });
-        has_freed
+        let (least, most) = self.available.unwrap_or((now, now));
+        let (least, most) = (least.min(now), most.max(now));
+        let has_moved = most >= least + NOTABLE;
+        self.available = Some(if has_moved { (now, now) } else { (least, most) });
+        has_moved
     }
 
     /// The number of logical CPUs at the last reading.
@@ -154,16 +156,16 @@ mod tests {
     }
 
     #[test]
-    fn a_notable_rise_of_the_available_memory_is_reported_once() {
+    fn a_notable_change_of_the_available_memory_is_reported_once() {
         let root = tempfile::tempdir().unwrap();
         let (layout, mut node) = (Layout::new(root.path()), Node::default());
         std::fs::create_dir_all(layout.proc()).unwrap();
         let seen = [4000, 3000, 3200, 3300, 3400].map(|mib: u64| {
             let meminfo = format!("MemTotal: 8388608 kB\nMemAvailable: {} kB\n", mib * 1024);
             std::fs::write(layout.proc().join("meminfo"), meminfo).unwrap();
-            node.has_freed_memory(&layout)
+            node.has_memory_moved(&layout)
         });
-        assert_eq!(seen, [false, false, false, true, false]);
+        assert_eq!(seen, [false, true, false, true, false]);
     }
 
     #[test]

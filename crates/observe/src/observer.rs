@@ -137,7 +137,7 @@ impl Observer {
     }
 
     /// Reads the memory of the VMs for which `has_lent` is true every second from now on, and has QEMU poll them as often.
-    pub fn watch_loans(&mut self, has_lent: impl Fn(VmId) -> bool) {
+    pub fn watch_reduced(&mut self, has_lent: impl Fn(VmId) -> bool) {
         for (vm, watched) in &mut self.watched {
             watched.has_lent = has_lent(*vm);
         }
@@ -259,7 +259,7 @@ impl Observer {
         let selected_guests = self.selected_guests(settings);
         let own = self.own_configs(&selected_guests);
         // 2. The kernel, and the QEMU monitors that are due.
-        let depth = match self.host.has_freed_memory(&self.layout) {
+        let depth = match self.host.has_memory_moved(&self.layout) {
             true => Depth::All,
             false => Depth::Usual,
         };
@@ -267,7 +267,7 @@ impl Observer {
         let unselected = self.unselected(&own, depth).await;
         // 3. The views of the node and its guests.
         let point = self.clock.now();
-        let mut host = self.view_of_host(point, unselected);
+        let host = self.view_of_host(point, unselected);
         let sys = self.layout.sys();
         let node = NodeFacts {
             sys: &sys,
@@ -302,9 +302,6 @@ impl Observer {
             view.running_changes = running_changes.get(vm).cloned().unwrap_or_default();
             if let Some(config) = listed.last_config() {
                 view.member = self.datacenter.member(*vm, config);
-            }
-            if own.get(vm).is_some_and(|config| config.is_windows()) {
-                host.demand.starting = host.demand.starting + touched_during_boot(&view);
             }
             vms.insert(*vm, view);
         }
@@ -400,18 +397,6 @@ impl Observer {
             .map(|(vm, l)| (*vm, l.clone()))
             .collect()
     }
-}
-
-/// The memory above its `balloon` that a Windows VM is still going to touch in its boot.
-fn touched_during_boot(vm: &VmView) -> Mib {
-    let boots = !vm.resumed && (vm.uptime.get()).is_some_and(|up| up < MemoryDemand::BOOT);
-    let memory = &vm.memory;
-    let target = (memory.balloon.configured).filter(|size| boots && *size > Mib::ZERO);
-    let has = memory.balloon.actual.get().unwrap_or(memory.configured);
-    let sizes = target.zip(memory.resident.get());
-    sizes.map_or(Mib::ZERO, |(target, resident)| {
-        has.saturating_sub(target.max(resident))
-    })
 }
 
 /// The optional parts of /etc/pve that `settings` need.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    AutoBallooned, Cores, GuestKind, MemoryDemand, Mib, Percent, Unselected, VmId, VmView,
+    AutoBallooned, Cores, GuestKind, MemoryDemand, Mib, Percent, RunPhase, Unselected, VmId,
 };
 use vm_autoscale_pve::cgroup::{Cgroup, MemoryUse};
 use vm_autoscale_pve::container::ContainerRunState;
@@ -39,8 +39,8 @@ pub(super) struct OtherGuest {
     read: Option<(Duration, OtherReading)>,
     /// The control group of a VM whose process was found with this pid file. Its files stay open.
     group: Option<Cgroup>,
-    /// The time at which the process was found, and its uptime then.
-    found: Option<(Duration, Duration)>,
+    /// The phase of that process at the last reading.
+    phase: Option<RunPhase>,
 }
 
 impl OtherGuest {
@@ -59,13 +59,13 @@ impl OtherGuest {
         if let Some((then, reading)) = self.read
             && is_same
             && depth != Depth::All
-            && !reading.is_starting
+            && self.phase.is_none_or(|phase| phase == RunPhase::Running)
             && at.saturating_sub(then) < READ_EVERY
         {
             return reading;
         }
         if !is_same {
-            (self.group, self.found) = (None, None);
+            (self.group, self.phase) = (None, None);
         }
         let resources = resources_of(layout, vm, listed, &mut self.group);
         let mut reading = OtherReading {
@@ -75,10 +75,24 @@ impl OtherGuest {
         };
         reading.size = configured_size(listed).filter(|_| reading.runs);
         if let (true, Some(group), Ok(config)) = (reading.runs, &self.group, &listed.config) {
-            let uptime = || QemuProcess::find(layout, vm).ok()??.uptime().ok();
-            self.found = self.found.or_else(|| Some((at, uptime()?)));
-            let uptime = (self.found).map(|(then, uptime)| uptime + at.saturating_sub(then));
-            reading.add_memory(config, group, uptime.unwrap_or(Duration::MAX));
+            let is_settled = self.phase == Some(RunPhase::Running);
+            let process = (!is_settled)
+                .then(|| QemuProcess::find(layout, vm).ok()?)
+                .flatten();
+            let phase =
+                (process.as_ref()).map_or(RunPhase::Running, |it| it.phase(config.lock.as_deref()));
+            self.phase = Some(phase);
+            match phase {
+                RunPhase::OnlyBackup => reading = OtherReading::default(),
+                _ => reading.add_memory(
+                    config,
+                    group,
+                    phase,
+                    process.and_then(|it| it.uptime().ok()),
+                ),
+            }
+        } else {
+            self.phase = None;
         }
         self.read = Some((at, reading));
         reading
@@ -96,15 +110,21 @@ impl OtherReading {
     }
 
     /// Adds what the start and the auto-ballooning of a running VM mean for the node.
-    fn add_memory(&mut self, config: &VmConfig, group: &Cgroup, uptime: Duration) {
-        let may_start = uptime < VmView::LONGEST_BOOT;
+    fn add_memory(
+        &mut self,
+        config: &VmConfig,
+        group: &Cgroup,
+        phase: RunPhase,
+        uptime: Option<Duration>,
+    ) {
+        let may_start = phase == RunPhase::Starting;
         let is_auto_ballooned = config.is_auto_ballooned() && !config.is_pinned();
         if !may_start && !is_auto_ballooned {
             return;
         }
         let Ok(used) = group.memory() else { return };
         self.is_starting = may_start;
-        if config.is_windows() && uptime < MemoryDemand::BOOT {
+        if config.is_windows() && uptime.is_some_and(|uptime| uptime < MemoryDemand::BOOT) {
             self.resources.untouched =
                 unoccupied_memory(Some(used), config, config.is_pinned(), config.memory);
         }

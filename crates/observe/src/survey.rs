@@ -16,7 +16,7 @@ use vm_autoscale_host::{clock, pools};
 use vm_autoscale_model::report::{SignKind, is_full};
 use vm_autoscale_model::{
     CapabilityCause, Cores, GuestKind, MemoryNeed, Mib, NodeName, Power, PressureGauge, Reading,
-    Resource, VmId, VmView,
+    Resource, RunPhase, VmId, VmView,
 };
 use vm_autoscale_pve::container::ContainerMemory;
 use vm_autoscale_pve::{Cgroup, ContainerCgroup, QemuProcess, VmConfig, pmxcfs, qmp};
@@ -257,7 +257,8 @@ fn read_kernel(layout: &Layout, guest: LocalGuest) -> Result<(GuestReading, Coun
         GuestKind::Qemu => {
             let process =
                 QemuProcess::find(layout, id).map_err(|e| Power::Unknown(e.to_string()))?;
-            let process = process.ok_or(Power::Stopped)?;
+            let runs = |it: &QemuProcess| it.phase(config.lock.as_deref()) != RunPhase::OnlyBackup;
+            let process = process.filter(runs).ok_or(Power::Stopped)?;
             let group = Cgroup::new(layout, id);
             reading.occupied = group.memory().ok().map(|memory| memory.occupied(&config));
             (group, Some(process))

@@ -13,7 +13,7 @@ use vm_autoscale_levers::lever_states;
 use vm_autoscale_model::ticks::has_little_memory;
 use vm_autoscale_model::{
     Balloon, Capabilities, Cores, CpuView, Membership, MemoryNeed, MemoryView, Mib, Moment,
-    NodeName, Power, Reading, Source, VmId, VmView,
+    NodeName, Power, Reading, RunPhase, Source, VmId, VmView,
 };
 use vm_autoscale_pve::ladder::ModuleLimits;
 use vm_autoscale_pve::process::VcpuThread;
@@ -50,6 +50,8 @@ pub(super) struct VmTracker {
     has_new_statistics: bool,
     /// Whether the guest is below its owner's size.
     pub(super) has_lent: bool,
+    /// Whether the guest has just started and has not reported yet. On a full node, its first report gives it a target.
+    boots: bool,
     /// Whether QEMU polls the guest every second, and whether it does after the last question.
     polls_every_second: (bool, bool),
     /// The report of `pvesh`, if direct readings are missing.
@@ -127,7 +129,7 @@ impl VmTracker {
     fn guest_state(&self, pid: u32) -> GuestState {
         match &self.answers {
             Some((_, Ok(_))) if self.pid == Some(pid) => match self.is_tight() {
-                _ if self.has_lent => GuestState::Lent,
+                _ if self.has_lent || self.boots => GuestState::Lent,
                 true => GuestState::Tight {
                     has_new_statistics: self.has_new_statistics,
                 },
@@ -244,7 +246,12 @@ impl VmTracker {
             config,
             most,
         } = subject;
-        let Some(process) = process else {
+        let runs = |process: &&ProcessNumbers| {
+            let has_executed = || VcpuThread::have_executed(&process.threads);
+            RunPhase::of(config.lock.as_deref(), Duration::MAX, has_executed)
+                != RunPhase::OnlyBackup
+        };
+        let Some(process) = process.filter(runs) else {
             *self = Self::default();
             return unmeasured_view(vm, owner, config, Power::Stopped);
         };
@@ -277,6 +284,9 @@ impl VmTracker {
         let largest = touched.map(|touched| self.peak.largest_reading(point.at, touched));
         view.memory.peak = self.recent_peak(point.at, process, config).max(largest);
         view.memory.spike = self.spike(point.at, &process.slow, config, &view.memory);
+        self.boots = view.uptime.get().is_some_and(|uptime| uptime < BOOT)
+            && self.stamp_time.is_none()
+            && config.has_balloon();
         view.memory.cache_misses = self.cache_misses.per_second();
         view.memory.huge_pages_free = memory::huge_pages_free(node.sys, config);
         view.memory.bound_free = memory::bound_free(point, node.sys, config);
@@ -390,6 +400,7 @@ pub(super) fn unmeasured_view(
             configured: config.memory,
             ceiling: Reading::unknown(unknown),
             balloon: Balloon {
+                is_filled_at_boot: config.is_windows(),
                 deflates_on_oom: false,
                 device: config.has_balloon(),
                 configured: config.balloon,

@@ -159,6 +159,18 @@ fn advise(
         deflates,
     })];
     steps.extend((!set.is_empty()).then(|| Step::Configure(set.clone())));
+    // `qm set --balloon` would also return the reclaimed memory, which the node may not have.
+    let reduced = inputs
+        .vm()?
+        .balloon()
+        .filter(|has| *has + Mib(1) < config.memory_given());
+    let reduced = reduced.filter(|_| set.iter().any(|set| set.option == "balloon"));
+    steps.extend(reduced.map(|has| {
+        Step::Optional(
+            Box::new(Step::LowerBalloon(has)),
+            "it has got its reclaimed memory back",
+        )
+    }));
     steps.push(Step::Record(RecordChange::SetBaseline(all)));
     steps.extend(deflates.then_some(Step::Edit(FileEdit::AddDeflation)));
     // In a stopped VM, memory hotplug is active at once, and does not show that the guest has never had it.

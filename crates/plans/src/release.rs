@@ -35,6 +35,9 @@ pub struct Release {
     by: Actor,
     /// Whether the VM also gets memory that the node does not have.
     force: bool,
+    /// Whether the node has lacked the memory at an earlier attempt. The VM can have got it since from the idle memory of
+    /// released neighbours, which only the agent can take back.
+    pub has_lacked_memory: bool,
     stage: Stage,
     /// The answer.
     pub released: Released,
@@ -70,6 +73,7 @@ impl Release {
         Self {
             by,
             force,
+            has_lacked_memory: false,
             stage: Stage::Check,
             released: Released {
                 vmid: vm,
@@ -91,7 +95,10 @@ impl Release {
         if !files.quorate()? {
             return Err(OutcomeCause::NoQuorum.to_string().into());
         }
-        let commits = released_size(guest);
+        let commits = match released_size(guest) {
+            Some(size) if self.is_reduced(inputs, size)? => Some(size),
+            _ => None,
+        };
         if let Some(size) = commits.filter(|_| !self.force) {
             let account = inputs.memory()?.as_ref().map_err(|why| {
                 format!("it is unknown whether the node has the memory for the VM's configured {size} ({why}); --force does not check that")
@@ -119,6 +126,19 @@ impl Release {
             commits,
             ..Plan::of([Step::FinishInterrupted])
         })
+    }
+
+    /// Whether the file or the balloon of a VM has less than `size`.
+    fn is_reduced<F>(&self, inputs: &Inputs<'_, F>, size: Mib) -> Result<bool, Refusal> {
+        let config = &inputs.guest.config;
+        if self.has_lacked_memory || size > config.memory_given() {
+            return Ok(true);
+        }
+        let readings = inputs.vm()?;
+        match &readings.answers {
+        Some(Err(why)) if config.has_balloon() && !self.force => Err(format!("it is unknown whether the VM has its configured {size} ({why}); --force does not check that").into()),
+        _ => Ok(readings.balloon().is_some_and(|has| has + Mib(1) < size)),
+    }
     }
 
     /// Plugs DIMMs first, because Proxmox VE refuses a balloon above the memory.
@@ -159,6 +179,10 @@ impl Release {
 
         self.released.warn(warnings);
         let mut plan = Plan::of([Step::Restore(commands)]);
+        // No file shows reclaimed memory. A guest that reboots has all its memory, but its balloon still has the old target.
+        let size =
+            released_size(guest).filter(|size| readings.balloon().is_some_and(|has| has <= *size));
+        plan.steps.extend(size.map(Step::RaiseBalloon));
         if guest.baseline.is_some() {
             plan.steps.push(Step::CheckPending(options));
             if readings.runs() {
@@ -234,13 +258,13 @@ impl Release {
     }
 }
 
-/// The memory that a running VM can rely on after its release, if that is more than it has. It keeps its DIMMs. The limit of
+/// The memory that a running VM can rely on after its release. It keeps its DIMMs. The limit of
 /// a container commits no memory: nodes usually give their containers more than they have.
 pub fn released_size(guest: &OwnedConfig) -> Option<Mib> {
     let memory = guest.owner.memory.max(guest.config.memory);
     let balloon = guest.owner.balloon.filter(|size| *size > Mib::ZERO);
     let size = balloon.map_or(memory, |size| size.min(memory));
-    (guest.config.kind() == GuestKind::Qemu && size > guest.config.memory_given()).then_some(size)
+    (guest.config.kind() == GuestKind::Qemu).then_some(size)
 }
 
 /// The least size to which a release may move the balloon of `guest`, if that is known.

@@ -13,6 +13,10 @@ pub enum Step {
     PlugDimms(SetCommand),
     /// Run these commands, which restore configured values. A value that Proxmox VE refuses is only a warning.
     Restore(Vec<SetCommand>),
+    /// Give the running VM at least this memory through QEMU's monitor.
+    RaiseBalloon(Mib),
+    /// Give the running VM at most this memory through QEMU's monitor.
+    LowerBalloon(Mib),
     /// Warn about those of these options that are still pending after a few seconds.
     CheckPending(Vec<String>),
     /// Warn if QEMU has less memory than the configuration.

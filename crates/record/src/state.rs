@@ -18,8 +18,8 @@ use vm_autoscale_host::ReadError;
 use vm_autoscale_host::file::read_own;
 use vm_autoscale_model::{
     Actor, Allow, Amount, Capabilities, ChangeResult, Cores, Figures, Format, GuestKind, Hint,
-    KnownPeak, Lever, Loans, MemoryRoom, Mib, Moment, NodeName, OpenWindow, Outlook, Pause, Plan,
-    Reading, Reason, Resource, Snapshot, Stored, UserLimits, Verdict, VmId, VmName,
+    KnownPeak, Lever, MemoryRoom, Mib, Moment, NodeName, OpenWindow, Outlook, Pause, Plan, Reading,
+    Reason, Reclaimed, Resource, Snapshot, Stored, UserLimits, Verdict, VmId, VmName,
 };
 
 pub use recommendation::Recommendation;
@@ -256,7 +256,7 @@ impl VmState {
     fn new(
         snapshot: &Snapshot,
         verdicts: &[Verdict],
-        loans: &Loans,
+        reclaimed: &Reclaimed,
         last: impl Fn(VmId, Resource) -> Option<ChangeResult>,
     ) -> Option<Self> {
         let [cpu, memory] = verdicts else { return None };
@@ -285,7 +285,7 @@ impl VmState {
             },
             auto_ballooning: view.memory.balloon.is_automatic()
                 && view.memory.balloon.configured < Some(view.memory.configured),
-            owners_memory: (loans.lent.get(&vm)).map(|size| view.memory.usable(*size)),
+            owners_memory: (reclaimed.configured.get(&vm)).map(|size| view.memory.usable(*size)),
             windows: cpu.windows.clone(),
             hints: hints.cloned().collect(),
             limits: limits
@@ -311,7 +311,7 @@ impl State {
         let by_vm = plan.verdicts.chunk_by(|a, b| a.vm == b.vm);
         let mut vms = Vec::with_capacity(plan.verdicts.len() / Resource::ALL.len());
         vms.extend(
-            by_vm.filter_map(|verdicts| VmState::new(snapshot, verdicts, &plan.loans, &last)),
+            by_vm.filter_map(|verdicts| VmState::new(snapshot, verdicts, &plan.reclaimed, &last)),
         );
         Self {
             version: STATE_VERSION,

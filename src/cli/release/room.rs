@@ -65,7 +65,7 @@ pub(super) fn advice(layout: &Layout, waiting: &[VmId], is_offline: bool) -> Str
              finishes the release when there is room"
         ),
         Some(state) if state.pause.is_some() => format!(
-            "The agent finishes the release when there is room. During the pause it gives {them} no more memory: \
+            "The agent finishes the release when there is room. During the pause it returns memory only to a guest that is about to run out: \
              `vm-autoscale resume` ends the pause"
         ),
         Some(_) => format!(

@@ -5,6 +5,7 @@ use crate::commands::run::{problem, run_command, with_inputs};
 use vm_autoscale_api::Released;
 use vm_autoscale_cluster::{restore_command_from_notes, unknown_line};
 use vm_autoscale_model::{Actor, GuestKind, ReleaseWarning, VmId};
+use vm_autoscale_observe::reduced_balloon;
 use vm_autoscale_plans::{Refusal, Release, is_listed};
 
 /// A finished release.
@@ -25,7 +26,12 @@ pub(crate) async fn nothing_to_release(
 ) -> Result<Option<String>, String> {
     let config = context.executor.config(vm).await?;
     let opted_in = |tag: &String| context.settings.profile_of_tag(tag).is_some();
-    if context.executor.facts(vm).await?.is_some() || config.tags.iter().any(opted_in) {
+    if context.executor.facts(vm).await?.is_some()
+        || config.tags.iter().any(opted_in)
+        || reduced_balloon(&context.layout, vm, &config)
+            .await
+            .is_some()
+    {
         return Ok(None);
     }
     let read = with_inputs(context, vm, Default::default(), is_listed).await;
@@ -67,11 +73,12 @@ pub(crate) async fn attempt(
     context: &Context,
     vm: VmId,
     by: Actor,
-    force: bool,
+    (force, has_lacked_memory): (bool, bool),
 ) -> Result<ReleaseResult, Refusal> {
     // This stores the shared data of a copy, whose origin its sizes no longer prove once a part of them is restored.
     context.executor.facts(vm).await.map_err(String::from)?;
     let mut release = Release::new(vm, by, force);
+    release.has_lacked_memory = has_lacked_memory;
     run_command(context, vm, &mut release).await?;
     Ok(ReleaseResult {
         released: release.released,

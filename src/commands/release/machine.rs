@@ -143,6 +143,8 @@ pub(super) struct Attempt {
     /// Only the first attempt refuses a guest that is not managed: an interrupted attempt can have completed all steps.
     /// A later attempt hands the request over if the guest has left.
     pub(super) is_first: bool,
+    /// Whether the node has lacked the memory at the last attempt.
+    pub(super) has_lacked_memory: bool,
     /// Only store the request, and fail with this reason.
     pub(super) obstacle: Option<String>,
 }
@@ -382,6 +384,7 @@ impl<C> Transition<'_, C> {
         };
         self.effects.push(Effect::Attempt(Attempt {
             request: release.request.clone(),
+            has_lacked_memory: release.lacks_room,
             is_first: std::mem::take(&mut release.is_new),
             obstacle,
         }));

@@ -296,6 +296,7 @@ pub(crate) fn view(
             configured: config.memory,
             ceiling: Reading::unknown(unknown),
             balloon: Balloon {
+                is_filled_at_boot: false,
                 deflates_on_oom: false,
                 device: false,
                 configured: None,

@@ -40,8 +40,6 @@ fn the_demo_shows_a_failover_a_rise_and_a_bill_that_beats_fixed_sizes() {
     says("the agent starts `qm set 101 --vcpus");
     says("served: the guest uses all 6 cores that it wants");
     says("The bill of the day");
-    says("A simulated node of 64 GiB");
-    says("without the agent           7 ");
     says("pve-sim -- play");
     for line in text.lines() {
         assert!(line.chars().count() <= 80, "wider than 80 columns: {line}");

@@ -59,3 +59,6 @@ pub(crate) const FAILOVERS: List = &[
     (OwnShrink, [0, 0]),
     (ShrinksAndGrows, [0, 0]), // seed 100165
 ];
+
+/// The failures on nodes at their stated limit of overcommit: without swap space, and with it.
+pub(crate) const AT_THE_LIMIT: List = &[];

@@ -9,13 +9,15 @@ use std::io::Write;
 use std::ops::Range;
 use std::sync::Mutex;
 
+use vm_autoscale_decide::safe_overcommit;
+use vm_autoscale_model::Protection;
 use vm_autoscale_model::failover::FailoverAnswer;
 use vm_autoscale_twin::day::{Day, time};
 use vm_autoscale_twin::failover::Failover;
 use vm_autoscale_twin::generate::{self, SLOW_CACHE};
 use vm_autoscale_twin::judge::{Failure, Findings, Kind};
 use vm_autoscale_twin::summary::Summary;
-use vm_autoscale_twin::{Run, run, run_every_second, run_until, shortest};
+use vm_autoscale_twin::{Run, density, run, run_every_second, run_until, shortest};
 
 const DEFAULT_SEEDS: Range<u64> = 1..101;
 /// The groups of overcommitted days, by the configured sizes as a percentage of the node's memory.
@@ -24,6 +26,12 @@ const BANDS: [(&str, Range<i64>); 4] = [
     ("1.4 to 1.6", 140..160),
     ("1.6 to 1.8", 160..180),
     ("1.8 and more", 180..i64::MAX),
+];
+/// The kinds of nodes for which the product states a limit of overcommit.
+const NODES: [(&str, Protection); 3] = [
+    ("plain", Protection::Reserve),
+    ("swap", Protection::Swap),
+    ("deflate", Protection::SwapAndDeflateOnOom),
 ];
 /// The number of the agent's last actions that a report shows.
 const ACTIONS: usize = 15;
@@ -240,6 +248,59 @@ fn a_failover_after_a_yes_fails_in_no_other_way_than_the_listed_ones() {
         |day| day.cache_speed > SLOW_CACHE,
         describe,
     );
+}
+
+/// `TWIN_RATIOS=1.1,1.3,1.5` tries other limits for the three kinds of nodes, and 0 leaves a kind out.
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn at_the_stated_limit_the_agent_fails_in_no_other_way_than_the_listed_ones() {
+    let ratios = match std::env::var("TWIN_RATIOS") {
+        Ok(ratios) => Vec::from_iter(ratios.split(',').map(|ratio| ratio.parse().unwrap())),
+        Err(_) => NODES
+            .map(|(_, protection)| safe_overcommit(protection))
+            .into(),
+    };
+    let nodes = Vec::from_iter(
+        NODES
+            .into_iter()
+            .zip(ratios)
+            .filter(|(_, ratio)| *ratio > 0.0),
+    );
+    let node_of = |seed: u64| nodes[seed as usize % nodes.len()];
+    let runs = for_all_seeds(|seed| {
+        let ((_, protection), ratio) = node_of(seed);
+        let day = generate::day_at(seed, ratio, protection);
+        let run = run(&day);
+        (day, run)
+    });
+    let headings = Vec::from_iter(
+        nodes
+            .iter()
+            .map(|((name, _), ratio)| format!("{name} {ratio}")),
+    );
+    let groups = nodes.iter().zip(&headings).map(|(node, heading)| {
+        let runs = runs.iter().filter(|(day, _)| node_of(day.seed) == *node);
+        (heading.as_str(), runs.map(|(_, run)| run).collect())
+    });
+    show(
+        "Days at the limit of overcommit",
+        &Summary(groups.collect()),
+    );
+    let days = Vec::from_iter(runs.iter().map(|(day, run)| (day, &run.with_agent)));
+    check(&days, known::AT_THE_LIMIT, |day| day.swap > 0, describe);
+}
+
+#[test]
+#[ignore = "a measurement: see docs/figures.md"]
+fn density() {
+    for (name, protection) in NODES {
+        let counts = for_all_seeds(|seed| density::most_vms(seed, protection));
+        println!(
+            "{name}: {counts:?} VMs, and {} without the agent",
+            density::WITHOUT_AGENT
+        );
+        assert!(counts.iter().all(|count| *count > density::WITHOUT_AGENT));
+    }
 }
 
 #[test]

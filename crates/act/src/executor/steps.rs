@@ -10,7 +10,9 @@ use crate::judge::CommandResult;
 use crate::restore::RestoreError;
 use vm_autoscale_cluster::restore::SetCommand;
 use vm_autoscale_cluster::{Denied, Mounted, Occasion, OwnedConfig, Repair};
-use vm_autoscale_model::{GuestKind, Mib, OutcomeCause, ReleaseWarning, Setting, VmId};
+use vm_autoscale_model::{
+    GuestKind, Lever, LiveSize, Mib, OutcomeCause, ReleaseWarning, Setting, VmId,
+};
 use vm_autoscale_plans::{Step, StepResult, dimms_missing};
 use vm_autoscale_pve::{QemuProcess, VmConfig};
 
@@ -39,6 +41,21 @@ impl Executor {
                 let was_kept = |size| kind == GuestKind::Lxc && size != memory;
                 let done = (commands.iter()).filter(|done| !done.memory().is_some_and(was_kept));
                 result.commands = done.map(|done| done.command(kind, vm)).collect();
+            }
+            Step::RaiseBalloon(size) | Step::LowerBalloon(size) => {
+                let live = LiveSize {
+                    vm,
+                    lever: Lever::Balloon,
+                    size: *size,
+                };
+                let set = match step {
+                    Step::RaiseBalloon(_) => self.raise(&self.qemu, live, None).await,
+                    _ => self.lower(live, Mib(u64::MAX)).await,
+                };
+                // The guest is beyond that size already.
+                if !matches!(set, Err(OutcomeCause::MovedMeanwhile(_))) {
+                    set?;
+                }
             }
             Step::CheckPending(options) => {
                 let pending = self.pending(vm, options).await?.into_iter();
@@ -177,7 +194,7 @@ impl Executor {
     }
 
     /// Runs `edit` under the VM's lock, which also keeps the VM from starting, and tells it whether the VM runs.
-    async fn edit_file<T: Send + 'static>(
+    pub(super) async fn edit_file<T: Send + 'static>(
         &self,
         vm: VmId,
         edit: impl FnOnce(&OwnedConfig, &Mounted, bool) -> Result<T, Denied> + Send + 'static,

@@ -84,6 +84,7 @@ pub(super) fn memory(
         configured: top,
         ceiling: trace_reading(if by_modules { start } else { top }, now),
         balloon: Balloon {
+            is_filled_at_boot: false,
             deflates_on_oom: false,
             device: !by_modules,
             configured: (!by_modules).then_some(start),

@@ -13,17 +13,14 @@ const QEMU: Mib = Mib(192);
 
 /// The seconds between two starts. HA starts four guests at a time, and each start takes seconds.
 const BETWEEN_STARTS: f64 = 1.0;
-/// The seconds from a start until the guest's programs allocate memory, and their speed in MiB a second.
+/// The seconds from a start until the guest's programs allocate memory.
 const BOOTS: f64 = 5.0;
-const PROGRAMS_TAKE: f64 = 150.0;
-/// The speed at which its page cache fills beside them.
-const CACHE_FILLS: f64 = 60.0;
-/// The seconds from the first start until a balloon moves: two readings, a decision and `qm`.
-const REACTS: f64 = 5.0;
-/// The MiB that one VM frees in a second: the slowest recorded balloon, with the pauses between its steps.
-const BALLOON_FREES: f64 = 150.0;
-/// The number of VMs that shrink at a time.
-const AT_A_TIME: f64 = 4.0;
+/// The MiB a second that its programs and its page cache then take together.
+const GUEST_TAKES: f64 = 400.0;
+/// The seconds from a start until the balloons of the other VMs move, and from a boot until the guest's own does.
+const REACTS: f64 = 3.0;
+/// The MiB that one VM frees in a second, as recorded. All balloons move at once.
+const BALLOON_FREES: f64 = 149.0;
 
 /// The memory that one guest takes on one node.
 #[derive(Debug, Clone, Copy)]
@@ -107,23 +104,20 @@ impl<'a> Share<'a> {
             Boot::Sudden(all) if seconds >= 0.0 => all.as_f64(),
             Boot::Sudden(_) | Boot::MakesRoom => 0.0,
             Boot::Gradual => {
-                let wants = (up * PROGRAMS_TAKE).min(least + up * CACHE_FILLS);
+                let wants = up * GUEST_TAKES;
                 let has = (size - (up - REACTS) * BALLOON_FREES).clamp(least, size);
                 wants.clamp(0.0, has)
             }
         }
     }
 
-    /// The seconds after its start at which [`Self::taken`] slows down or turns.
-    fn turns(self) -> [f64; 3] {
-        let (size, least) = (self.size.as_f64(), self.least.as_f64());
-        let has_at_first = size + REACTS * BALLOON_FREES;
-        let meets_balloon = (has_at_first / (PROGRAMS_TAKE + BALLOON_FREES))
-            .max((has_at_first - least) / (CACHE_FILLS + BALLOON_FREES));
-        let programs = [least / PROGRAMS_TAKE, least / (PROGRAMS_TAKE - CACHE_FILLS)];
+    /// The seconds after its start at which [`Self::taken`] is largest.
+    fn turns(self) -> f64 {
+        let meets_balloon =
+            (self.size.as_f64() + REACTS * BALLOON_FREES) / (GUEST_TAKES + BALLOON_FREES);
         match self.boot {
-            Boot::Gradual => [programs[0], programs[1], meets_balloon].map(|up| BOOTS + up),
-            Boot::Sudden(_) | Boot::MakesRoom => [0.0; 3],
+            Boot::Gradual => BOOTS + meets_balloon.max(self.least.as_f64() / GUEST_TAKES),
+            Boot::Sudden(_) | Boot::MakesRoom => 0.0,
         }
     }
 }
@@ -186,7 +180,7 @@ fn lack_during_boots(room: Mib, residents: &[Share<'_>], arrivals: &[Share<'_>])
     let freed = |second: f64| {
         let by_one = (second - REACTS).max(0.0) * BALLOON_FREES;
         let gives = |it: &Share<'_>| by_one.min(it.size.saturating_sub(it.least).as_f64() * left);
-        (residents.iter().map(gives).sum::<f64>()).min(by_one * AT_A_TIME)
+        residents.iter().map(gives).sum::<f64>()
     };
     let starts = || {
         arrivals
@@ -195,9 +189,7 @@ fn lack_during_boots(room: Mib, residents: &[Share<'_>], arrivals: &[Share<'_>])
     };
     let taken = |second: f64| -> f64 { starts().map(|(it, at)| it.taken(second - at)).sum() };
     // The lead of the arrivals is largest when one of them slows down, or when the first balloon moves.
-    let seconds = starts()
-        .flat_map(|(it, at)| it.turns().map(|turn| at + turn))
-        .chain([REACTS]);
+    let seconds = starts().map(|(it, at)| at + it.turns()).chain([REACTS]);
     let leads = seconds.map(|second| taken(second) - free - freed(second));
     Mib::from_f64(leads.fold(0.0, f64::max))
 }

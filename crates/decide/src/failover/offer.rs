@@ -99,7 +99,7 @@ fn can_give_way(
     let lever = levers.first();
     let forbids = |hold: HandHold| hold.forbids(false);
     lever.lever.moves_balloon()
-        && lever.no_shrink.is_none()
+        && lever.can_reclaim()
         && gates::unmanageable(vm, Resource::Memory, snapshot).is_none()
         && !matches!(vm.hold, Some(Hold::Release { .. }))
         && vm.memory.need.value().is_some_and(|it| !it.includes_cache)

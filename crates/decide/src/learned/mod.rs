@@ -41,6 +41,12 @@ pub struct Learned {
     /// The last decision in which VMs gave way.
     #[serde(skip)]
     gave_way: BTreeMap<Resource, Moment>,
+    /// The memory that managed VMs occupied or that was available at the last decision.
+    #[serde(skip)]
+    memory: Option<(Size, Moment)>,
+    /// The last decision during which a command gave memory to a VM.
+    #[serde(skip)]
+    committed: Option<Moment>,
 }
 
 impl Default for Learned {
@@ -50,6 +56,8 @@ impl Default for Learned {
             decided: Moment::default(),
             vms: BTreeMap::new(),
             gave_way: BTreeMap::new(),
+            memory: None,
+            committed: None,
         }
     }
 }
@@ -167,6 +175,20 @@ impl Learned {
     /// Whether a VM gave way with `resource` less than `span` ago.
     pub(super) fn gave_way(&self, resource: Resource, span: Duration, now: Moment) -> bool {
         (self.gave_way.get(&resource)).is_some_and(|at| now.since(*at) < span)
+    }
+
+    /// Stores the `memory` for managed VMs. Returns how far it has fallen since a decision of the last two seconds.
+    pub(super) fn fall_of_memory(&mut self, memory: Size, now: Moment) -> Size {
+        let before = self.memory.replace((memory, now));
+        let before = before.filter(|(_, at)| *at < now && now.since(*at) <= Duration::from_secs(2));
+        before.map_or(Size::ZERO, |(had, _)| (had - memory).max(Size::ZERO))
+    }
+
+    /// Stores whether a command `commits` memory now. Returns whether one has done so in the last minutes.
+    pub(super) fn follows_command(&mut self, commits: bool, now: Moment) -> bool {
+        self.committed = commits.then_some(now).or(self.committed);
+        self.committed
+            .is_some_and(|at| at <= now && now.since(at) < VmView::LONGEST_BOOT)
     }
 
     /// Stores the outcome of a change. Returns the end of the back-off if repeated failures start one now.

@@ -59,7 +59,7 @@ fn decision(after: Duration, cpu: Option<f64>, memory: Option<f64>) -> (Snapshot
         }
     };
     let plan = Plan {
-        loans: Default::default(),
+        reclaimed: Default::default(),
         recommended: Vec::new(),
         full: None,
         memory_promised: Mib::ZERO,

@@ -1,6 +1,7 @@
 //! Visits for a single size. A slow QEMU can answer one query in time, although not all.
 //! A visit that runs out of time is repeated, see [`super::borrow_after`].
 
+use std::ops::RangeInclusive;
 use std::path::Path;
 
 use serde_json::value::RawValue;
@@ -37,17 +38,17 @@ pub async fn query_memory(socket: &Path) -> Answer<MemorySize> {
 }
 
 /// Gives the balloon of the QEMU at `socket` the target `size`, as pvestatd does (pvestatd.pm: auto_ballooning), unless the
-/// guest has more. Returns the memory that the guest had.
+/// memory that the guest has is outside of `expected`. Returns that memory.
 ///
 /// # Errors
 /// As [`query_vcpus`]. QEMU can have the target nevertheless.
-pub async fn raise_balloon(socket: &Path, size: Mib) -> Answer<Mib> {
+pub async fn set_balloon(socket: &Path, size: Mib, expected: &RangeInclusive<Mib>) -> Answer<Mib> {
     let target = &format!(r#"{{"value":{}}}"#, size.bytes());
     let visit = |limit| async move {
         let opened = Connection::open(socket, limit).await;
         let mut connection = opened.map_err(|error| error.to_string())?;
         let balloon: Balloon = parse_answer(connection.query("query-balloon", None).await)?;
-        if balloon.actual <= size {
+        if expected.contains(&balloon.actual) {
             let set = connection.next_query("balloon", Some(target)).await;
             parse_answer::<serde::de::IgnoredAny>(set)?;
         }

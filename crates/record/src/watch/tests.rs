@@ -60,7 +60,7 @@ impl Life {
             self.snapshot = later(self.snapshot.clone(), TICK);
             each(self);
             let plan = Plan {
-                loans: Default::default(),
+                reclaimed: Default::default(),
                 recommended: Vec::new(),
                 at: self.snapshot.at,
                 changes: Vec::new(),

@@ -21,6 +21,7 @@ pub struct Day {
     /// Whether the node has the memory for its reserve and for the configured sizes of all guests that ever run.
     pub sizes_fit: bool,
     pub memory: i64,
+    pub swap: i64,
     pub guests: Vec<Guest>,
     /// The second from which the guests read their files.
     pub caches_fill_at: u32,
@@ -46,6 +47,8 @@ pub struct Guest {
     /// Whether the kernel reports its stalls, reclaim and kills.
     pub reports_stalls: bool,
     pub onlines_modules: bool,
+    /// Whether the admin has given the VM `deflate-on-oom`.
+    pub deflates_on_oom: bool,
     pub has_ha: bool,
     /// The memory of the programs that always run.
     pub base: i64,
@@ -227,6 +230,17 @@ impl Guest {
         matches!(self.system, System::Container { .. })
     }
 
+    /// Whether the agent of the other node has written the reduced size to the file, as version 0.3.0 did. Otherwise only
+    /// the running QEMU has it, and a failover starts the VM with all its memory.
+    pub fn has_reduced_file(&self) -> bool {
+        matches!(
+            self.begins,
+            Begins::Elsewhere {
+                reduced_to: Some(_)
+            }
+        ) && self.id.is_multiple_of(3)
+    }
+
     /// The memory that the guest needs without a rise.
     pub fn need_at_rest(&self) -> i64 {
         match self.is_container() {
@@ -254,7 +268,13 @@ impl Guest {
                  rootfs: local-lvm:vm-{id}-disk-0,size=8G\nswap: 0\n{tags}"
             );
         }
-        format!("{balloon}cores: {cores}\nmemory: {memory}\nname: vm{id}\nostype: {ostype}\n{tags}")
+        let args = match self.deflates_on_oom {
+            true => "args: -global virtio-balloon-pci.deflate-on-oom=on\n",
+            false => "",
+        };
+        format!(
+            "{args}{balloon}cores: {cores}\nmemory: {memory}\nname: vm{id}\nostype: {ostype}\n{tags}"
+        )
     }
 
     /// The memory that the kernel of a VM with `memory` uses or reserves: 160 MiB and its page structures, as recorded.

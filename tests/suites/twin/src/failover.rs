@@ -54,6 +54,7 @@ impl Failover {
             seed,
             sizes_fit: false,
             memory: 0,
+            swap: 0,
             guests,
             caches_fill_at: if at < 3600 { 0 } else { 3700 },
             cache_speed: cache_speed(&mut rng),
@@ -84,15 +85,6 @@ impl Failover {
         assert!(has_all || findings.has_loss(), "{}", self.day);
         findings
     }
-}
-
-fn is_reduced(guest: &Guest) -> bool {
-    matches!(
-        guest.begins,
-        Begins::Elsewhere {
-            reduced_to: Some(_)
-        }
-    )
 }
 
 /// A guest, and its rise around the failure `at`.
@@ -126,6 +118,7 @@ fn guest(rng: &mut Rng, id: u32, is_elsewhere: bool, at: u32) -> (Guest, Option<
         },
         reports_stalls: !is_windows && rng.bool(),
         onlines_modules: true,
+        deflates_on_oom: false,
         has_ha: true,
         base,
         files: rng.choice([memory / 2, memory * 2, memory * 2]).unwrap(),
@@ -186,7 +179,7 @@ fn facts(day: &Day) -> ClusterFacts {
             },
             size,
             next_size: size,
-            starts_reduced: is_reduced(guest),
+            starts_reduced: guest.has_reduced_file(),
             boot: if guest.is_windows() {
                 Boot::Sudden(size)
             } else {

@@ -12,6 +12,7 @@
 
 mod agent;
 pub mod day;
+pub mod density;
 pub mod failover;
 pub mod generate;
 pub mod judge;

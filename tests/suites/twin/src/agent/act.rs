@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vm_autoscale_cluster::{Occasion, Rewrite, authorize, config_digest, record_intent};
+use vm_autoscale_cluster::{
+    Occasion, OwnedConfig, Rewrite, authorize, config_digest, record_intent,
+};
 use vm_autoscale_model::ticks::{Runner, VirtualSlots};
 use vm_autoscale_model::{
-    Amount, ByHand, Change, ChangeResult, Cores, Lever, Loans, Mib, Outcome, OutcomeCause, Reading,
-    Reason, Repayment, RunningChange, Source, VmId, VmName,
+    Amount, ByHand, Change, ChangeResult, Cores, FileUpdate, Lever, LiveSize, Mib, Outcome,
+    OutcomeCause, Reading, Reason, Reclaimed, RunningChange, Source, VmId, VmName,
 };
 
 use super::span;
@@ -35,7 +37,7 @@ enum Stage {
     TriesSoftLimit,
     TriesHardLimit,
     /// The agent sets the balloon through QEMU's monitor, or the limit in the control group.
-    Returns,
+    SetsLive,
     /// A return of memory has killed the command.
     Overtaken,
     Settles,
@@ -44,9 +46,9 @@ enum Stage {
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Purpose {
     Change,
-    Return,
-    /// Writes returned memory to the file. The decision does not see this task.
-    Record,
+    Live,
+    /// The decision does not see this task.
+    Record(FileUpdate),
 }
 
 #[derive(Debug)]
@@ -90,9 +92,11 @@ impl Runner for Executor {
         begins
     }
 
-    fn repay(&mut self, change: &Change, repayment: Repayment) {
-        self.overtake(repayment);
-        self.push(change, Purpose::Return, Stage::Returns);
+    fn set_live(&mut self, change: &Change, live: LiveSize) {
+        if change.grows() {
+            self.overtake(live);
+        }
+        self.push(change, Purpose::Live, Stage::SetsLive);
     }
 }
 
@@ -109,12 +113,12 @@ impl Executor {
     }
 
     /// Ends the commands that would give a guest less than `least`.
-    fn overtake(&mut self, least: Repayment) {
-        for task in self
-            .tasks
-            .iter_mut()
-            .filter(|it| it.purpose != Purpose::Return)
-        {
+    fn overtake(&mut self, least: LiveSize) {
+        for task in self.tasks.iter_mut().filter(|it| match it.purpose {
+            Purpose::Live => !it.change.grows(),
+            Purpose::Record(update) => matches!(update, FileUpdate::Size(..)),
+            Purpose::Change => true,
+        }) {
             let Change { vm, lever, to, .. } = task.change;
             if (vm, lever) == (least.vm, least.lever) && to.value() < least.size.as_f64() {
                 (task.stage, task.until) = (Stage::Overtaken, self.now);
@@ -123,16 +127,21 @@ impl Executor {
     }
 
     /// Stops the shrinks that are outdated, and begins to write returned memory to the files.
-    pub(super) fn follow_reclaimed(&mut self, loans: &Loans, world: &mut World<'_>) {
-        for keeps in &loans.outdated_shrinks {
+    pub(super) fn follow_reclaimed(&mut self, reclaimed: &Reclaimed, world: &mut World<'_>) {
+        for keeps in &reclaimed.outdated_shrinks {
             self.overtake(*keeps);
             raise(world, keeps.vm, keeps.size.0 as i64);
         }
         let now = self.now;
         self.unrecorded.retain(|_, at| now - *at < RECORDS_AGAIN);
-        for &Repayment { vm, lever, size } in &loans.unrecorded {
-            let is_busy =
-                self.is_reserved(vm) || self.is_changing(vm) || self.unrecorded.contains_key(&vm);
+        for &(vm, update) in &reclaimed.file_updates {
+            let (lever, size) = match update {
+                FileUpdate::Size(lever, size) => (lever, size),
+                _ => (Lever::Balloon, Mib::ZERO),
+            };
+            let waits = self.is_recording(vm)
+                || update != FileUpdate::StopAutoBallooning && self.is_changing(vm);
+            let is_busy = self.is_reserved(vm) || waits || self.unrecorded.contains_key(&vm);
             if !is_busy && self.slots.take(vm, false, span(now)) {
                 let (from, to) = (Amount::Memory(Mib::ZERO), Amount::Memory(size));
                 let change = Change {
@@ -143,7 +152,7 @@ impl Executor {
                     to,
                     reason: Reason::Fits,
                 };
-                self.push(&change, Purpose::Record, Stage::Begun);
+                self.push(&change, Purpose::Record(update), Stage::Begun);
             }
         }
     }
@@ -156,14 +165,14 @@ impl Executor {
     pub(super) fn is_recording(&self, vm: VmId) -> bool {
         self.tasks
             .iter()
-            .any(|it| it.change.vm == vm && it.purpose == Purpose::Record)
+            .any(|it| it.change.vm == vm && matches!(it.purpose, Purpose::Record(_)))
     }
 
     pub(super) fn running_changes(&self, vm: VmId) -> Vec<RunningChange> {
         let tasks = self
             .tasks
             .iter()
-            .filter(|it| it.change.vm == vm && it.purpose != Purpose::Record);
+            .filter(|it| it.change.vm == vm && !matches!(it.purpose, Purpose::Record(_)));
         let running = |&Change {
                            lever, from, to, ..
                        }: &Change| RunningChange { lever, from, to };
@@ -180,11 +189,11 @@ impl Executor {
                 self.tasks.push(task);
                 continue;
             };
-            if task.purpose != Purpose::Return {
+            if task.purpose != Purpose::Live {
                 restore_soft_limit(world, task.change.vm);
                 self.slots.free(task.change.vm);
             }
-            if task.purpose == Purpose::Record {
+            if let Purpose::Record(_) = task.purpose {
                 if outcome != Outcome::Applied && !matches!(task.stage, Stage::Overtaken) {
                     self.unrecorded.insert(task.change.vm, world.now);
                 }
@@ -217,7 +226,9 @@ impl Executor {
             .filter(|task| matches!(task.stage, Stage::Sets(_)))
         {
             let id = task.change.vm.get();
-            world.qm_set(id, &settings(world, &task.change)).ok();
+            world
+                .qm_set(id, &settings(world, &task.change, task.purpose))
+                .ok();
         }
     }
 
@@ -262,8 +273,9 @@ impl Executor {
             _ if now < task.until => return Ok(()),
             Stage::TriesHardLimit => (Stage::Settles, now),
             Stage::Overtaken => return Err(Outcome::Skipped(OutcomeCause::Overtaken)),
-            Stage::Returns => {
-                raise(world, change.vm, change.to.value() as i64);
+            Stage::SetsLive => {
+                let set = if change.grows() { raise } else { lower };
+                set(world, change.vm, change.to.value() as i64);
                 (Stage::Settles, now + SETTLES)
             }
             Stage::Begun if self.checked.get(&id) != Some(&world.vm(id).text) => {
@@ -278,6 +290,14 @@ impl Executor {
                 }
                 authorize(&world.files, &node(), change.vm, moment(now))
                     .map_err(|why| skipped(why.to_string()))?;
+                if task.purpose == Purpose::Record(FileUpdate::RestoreBalloon) {
+                    OwnedConfig::read(&world.files, &node(), change.vm)
+                        .and_then(|guest| guest.restore_balloon(&world.files, moment(now)))
+                        .map_err(|why| skipped(why.to_string()))?;
+                    world.read_config(id);
+                    update_notes(world, id, &Occasion::AfterCommand);
+                    return Err(Outcome::Applied);
+                }
                 let container = world.vm_mut(id).container.as_mut();
                 if let Some(container) = container.filter(|_| change.lever == Lever::Limit) {
                     let to = change.to.value() as i64;
@@ -289,7 +309,7 @@ impl Executor {
                         return Ok(());
                     }
                 }
-                self.record_intent(world, id, &settings(world, change))
+                self.record_intent(world, id, &settings(world, change, task.purpose))
                     .map_err(skipped)?;
                 (Stage::Sets(world.vm(id).text.clone()), now + qm)
             }
@@ -297,7 +317,7 @@ impl Executor {
                 if *text != world.vm(id).text || world.obstacle(id).is_some() {
                     return Err(skipped("Proxmox VE declined the command".to_owned()));
                 }
-                self.run_qm(world, id, &settings(world, change))
+                self.run_qm(world, id, &settings(world, change, task.purpose))
                     .map_err(|why| refused(&why))?;
                 self.slots.free(change.vm);
                 match world.vm_mut(id).container.as_mut() {
@@ -366,16 +386,26 @@ fn restore_soft_limit(world: &mut World<'_>, vm: VmId) {
     }
 }
 
-/// Raises the target of a balloon through QEMU's monitor, or the limits of a container in its control group, at least to the
-/// size in the file.
-fn raise(world: &mut World<'_>, vm: VmId, size: i64) {
+/// Raises the target of a balloon through QEMU's monitor, or the limits of a container in its control group.
+pub(super) fn raise(world: &mut World<'_>, vm: VmId, size: i64) {
     let vm = world.vm_mut(vm.get());
     if let Some(container) = &mut vm.container {
         container.set_limits(size.max(vm.config.memory.0 as i64).max(container.limit));
     }
-    if let Some(qemu) = &mut vm.qemu {
-        let in_file = vm.config.balloon.unwrap_or(vm.config.memory).0 as i64;
-        qemu.set_balloon(size.max(in_file).max(qemu.actual));
+    if let Some(qemu) = vm.qemu.as_mut().filter(|qemu| qemu.actual <= size) {
+        qemu.set_balloon(size);
+    }
+}
+
+/// Lowers the target of a balloon through QEMU's monitor.
+pub(super) fn lower(world: &mut World<'_>, vm: VmId, size: i64) {
+    if let Some(qemu) = world
+        .vm_mut(vm.get())
+        .qemu
+        .as_mut()
+        .filter(|qemu| qemu.actual >= size)
+    {
+        qemu.set_balloon(size);
     }
 }
 
@@ -390,9 +420,12 @@ pub(super) fn update_notes(world: &mut World<'_>, id: u32, occasion: &Occasion) 
 }
 
 /// The options of `qm set` for `change`.
-fn settings(world: &World<'_>, change: &Change) -> Vec<Setting<'static>> {
+fn settings(world: &World<'_>, change: &Change, purpose: Purpose) -> Vec<Setting<'static>> {
     let (config, to) = (&world.vm(change.vm.get()).config, change.to.value() as u64);
     match change.lever {
+        _ if purpose == Purpose::Record(FileUpdate::StopAutoBallooning) => {
+            vec![("shares", Some("0".to_owned()))]
+        }
         Lever::Vcpus => vec![("vcpus", Some(to.to_string()))],
         Lever::Dimm | Lever::Limit => vec![("memory", Some(to.to_string()))],
         Lever::Quota => {

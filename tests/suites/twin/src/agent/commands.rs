@@ -10,7 +10,7 @@ use vm_autoscale_plans::{
 };
 use vm_autoscale_pve::{Datacenter, StartNode, StartNodes};
 
-use super::act::{Executor, update_notes};
+use super::act::{Executor, lower, raise, update_notes};
 use super::observe::{container_readings, vm_readings};
 use super::{CPUS, MODULE_LIMITS, span};
 use crate::world::{World, moment, node, vm_id};
@@ -117,6 +117,8 @@ impl CommandRun<'_, '_> {
             | Step::CheckPending(_)
             | Step::CheckDimms
             | Step::MarkReleased => {}
+            Step::RaiseBalloon(size) => raise(self.world, vm, size.0 as i64),
+            Step::LowerBalloon(size) => lower(self.world, vm, size.0 as i64),
             Step::PlugDimms(command) => self.restore(command)?,
             Step::Restore(commands) => commands.iter().try_for_each(|set| self.restore(set))?,
             Step::RemoveTags(command) => self.world.qm_set(id, &options(command))?,

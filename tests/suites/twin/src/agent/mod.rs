@@ -14,8 +14,8 @@ use vm_autoscale_cluster::{AgentReport, AppliedChange, Member, Resize, Round};
 use vm_autoscale_decide::{Learned, plan};
 use vm_autoscale_model::ticks::{Runner, Schedule};
 use vm_autoscale_model::{
-    Actor, Amount, Candidate, ChangeResult, ClusterFindings, Hold, MemoryAccount, Mib, Pause,
-    Resource, Settings, Share, Shrink,
+    Actor, Amount, Candidate, ChangeResult, ClusterFindings, Hold, Lever, MemoryAccount, Mib,
+    Pause, Resource, Settings, Share, Shrink,
 };
 use vm_autoscale_observe::Readings;
 use vm_autoscale_plans::{
@@ -77,6 +77,8 @@ struct Process {
     next_starts: BTreeMap<u32, (String, bool)>,
     /// The number of rounds, and the findings of the last one.
     rounds: (u32, ClusterFindings),
+    /// The configured memory of each guest whose limit the agent had set at the last decision.
+    hard_limits: Vec<(u32, i64)>,
 }
 
 impl Process {
@@ -105,7 +107,11 @@ impl Process {
         let size = match command {
             Command::MakeRoom => unreachable!("it changes no guest"),
             Command::Manage => return Ok(commands::manage(world, id)?),
-            Command::Release => return run.run(Release::new(vm, Actor::Root, false)).map(drop),
+            Command::Release => {
+                let mut release = Release::new(vm, Actor::Root, false);
+                release.has_lacked_memory = self.retries.contains_key(&id);
+                return run.run(release).map(drop);
+            }
             Command::Undo => return run.run(UndoPrepare::new(vm, true)).map(drop),
             Command::Prepare { deflate_on_oom } => {
                 let order = PrepareOrder {
@@ -237,6 +243,7 @@ impl Agent {
             retries: BTreeMap::new(),
             next_starts: BTreeMap::new(),
             rounds: Default::default(),
+            hard_limits: Vec::new(),
         });
         let mut ended = process.executor.advance(world);
         ended
@@ -256,6 +263,12 @@ impl Agent {
         }
         if !process.executor.is_idle() {
             self.last_change = now;
+        }
+        for (id, size) in &process.hard_limits {
+            let acts = !world.has(Trouble::Pause) || process.executor.is_changing(vm_id(*id));
+            if let Some(container) = world.vm_mut(*id).container.as_mut().filter(|_| acts) {
+                container.hard_limit = container.hard_limit.max(*size);
+            }
         }
         self.process = Some(process);
         for done in &ended {
@@ -300,6 +313,13 @@ impl Agent {
             );
         }
         let snapshot = readings.assemble(findings);
+        let limited = snapshot
+            .vms
+            .values()
+            .filter(|vm| vm.set_by_agent.contains(&Lever::Limit) || !vm.running_changes.is_empty());
+        process.hard_limits = limited
+            .map(|vm| (vm.id.get(), vm.owner_settings.memory.0 as i64))
+            .collect();
         let mut plan = plan(&snapshot, &mut self.learned, &self.settings, snapshot.at);
         process.account = Some((now, plan.account.clone().map_err(|why| why.to_string())));
         process
@@ -308,8 +328,8 @@ impl Agent {
         process
             .schedule
             .record_tick(span(now), self.settings.check_interval);
-        process.executor.follow_reclaimed(&plan.loans, world);
-        process.observer.watch_reduced(&plan.loans, world);
+        process.executor.follow_reclaimed(&plan.reclaimed, world);
+        process.observer.watch_reduced(&plan.reclaimed, world);
         process.check_next_starts(world);
         self.last_tick = (now, world.available());
         self.ticks += 1;

@@ -13,9 +13,9 @@ use vm_autoscale_model::ticks::{
     LOW_MEMORY_INTERVAL, NORMAL_INTERVAL, SHORT_INTERVAL, has_little_memory,
 };
 use vm_autoscale_model::{
-    Capabilities, Cores, CpuSample, CpuUsage, HostView, Limits, Loans, MemoryActivity,
-    MemoryDemand, MemoryNeed, Mib, Moment, Power, PressureGauge, Reading, RunningChange, Selection,
-    Settings, Source, Unselected, VmId, VmView,
+    Capabilities, Cores, CpuSample, CpuUsage, HostView, Limits, MemoryActivity, MemoryDemand,
+    MemoryNeed, Mib, Moment, Power, PressureGauge, Reading, Reclaimed, RunPhase, RunningChange,
+    Selection, Settings, Source, Unselected, VmId, VmView,
 };
 use vm_autoscale_observe::{DaemonInputs, Readings, VmReadings};
 use vm_autoscale_pve::qmp::{Answers, Balloon, GuestStats, MemorySize};
@@ -31,8 +31,8 @@ const PEAK_LASTS: u32 = 600;
 /// The pages in a MiB.
 const PAGES: u64 = 256;
 
-/// The rise of the node's available memory after which all control groups are read at once.
-const FREED: i64 = 256;
+/// The change of the node's available memory after which all control groups are read at once.
+const MOVED: i64 = 256;
 
 /// The readings of one QEMU process, each with its second.
 #[derive(Debug, Default)]
@@ -56,8 +56,10 @@ pub(super) struct Observer {
     watches: BTreeMap<u32, Watch>,
     containers: BTreeMap<u32, container::Watch>,
     last_tick: u32,
-    /// The least available memory of the node since it last rose by [`FREED`].
-    least_available: i64,
+    /// The least and the most available memory of the node since it last changed by [`MOVED`].
+    available: (i64, i64),
+    /// The swap space in use at the last tick, and the last second in which it rose.
+    swapped: (i64, Option<u32>),
 }
 
 fn mib(size: i64) -> Mib {
@@ -73,9 +75,9 @@ impl Observer {
     }
 
     /// Reads the reduced VMs every second from now on.
-    pub(super) fn watch_reduced(&mut self, loans: &Loans, world: &mut World<'_>) {
+    pub(super) fn watch_reduced(&mut self, reclaimed: &Reclaimed, world: &mut World<'_>) {
         for (id, watch) in &mut self.watches {
-            watch.is_reduced = loans.lent.contains_key(&vm_id(*id));
+            watch.is_reduced = reclaimed.configured.contains_key(&vm_id(*id));
             if let Some(qemu) = &mut world.vm_mut(*id).qemu {
                 qemu.polls_every = if watch.is_reduced { 1 } else { 2 };
             }
@@ -92,9 +94,13 @@ impl Observer {
         let since = span(world.now - std::mem::replace(&mut self.last_tick, world.now));
         let (mut vms, mut unselected) = (BTreeMap::new(), Unselected::default());
         let mut host = fixture::node([]).host;
-        self.least_available = self.least_available.min(world.available());
-        if world.available() >= self.least_available + FREED {
-            self.least_available = world.available();
+        let available = world.available().max(0);
+        self.available = (
+            self.available.0.min(available),
+            self.available.1.max(available),
+        );
+        if self.available.1 >= self.available.0 + MOVED {
+            self.available = (available, available);
             self.watches
                 .values_mut()
                 .for_each(|watch| watch.resident = None);
@@ -115,11 +121,8 @@ impl Observer {
                         .view(vm, settings, world.now, since),
                 };
                 view.running_changes = changes(view.id);
-                if vm.config.is_windows() {
-                    host.demand.starting = host.demand.starting + touched_during_boot(&view);
-                }
                 vms.insert(view.id, view);
-            } else if let Some(qemu) = &vm.qemu {
+            } else if let Some(qemu) = running(vm, world.now) {
                 add_other(&mut host, &mut unselected, vm, qemu, world.now);
             } else if let Some(running) = &vm.container {
                 unselected.untouched = unselected.untouched + container::sudden_growth(running);
@@ -127,6 +130,13 @@ impl Observer {
             }
         }
         (host.cpus, host.memory_total) = (Cores::whole(CPUS), mib(world.day.memory));
+        let swapped = available - world.available();
+        let swapped_at = (swapped > self.swapped.0)
+            .then_some(world.now)
+            .or(self.swapped.1);
+        self.swapped = (swapped, swapped_at);
+        (host.demand.swap, host.demand.swapped) = (mib(world.day.swap), mib(swapped));
+        host.demand.is_strained = swapped_at.is_some_and(|at| world.now - at < 10);
         host.cpu_used = Reading::known(Cores::whole(4), now, Source::Proc);
         host.memory_available = Reading::known(mib(world.available()), now, Source::Proc);
         host.unselected = Reading::known(unselected, now, Source::ConfigFile);
@@ -145,6 +155,19 @@ impl Observer {
 /// The seconds since the start of `qemu`. The guests of midnight have run for an hour.
 fn uptime(qemu: &Qemu, now: u32) -> u32 {
     now - qemu.started + if qemu.started == 0 { 3600 } else { 0 }
+}
+
+fn phase(vm: &Vm<'_>, qemu: &Qemu, now: u32) -> RunPhase {
+    RunPhase::of(vm.config.lock.as_deref(), span(uptime(qemu, now)), || {
+        !qemu.is_prelaunch
+    })
+}
+
+/// The QEMU of `vm`, unless the VM counts as stopped.
+fn running<'a>(vm: &'a Vm<'_>, now: u32) -> Option<&'a Qemu> {
+    vm.qemu
+        .as_ref()
+        .filter(|qemu| phase(vm, qemu, now) != RunPhase::OnlyBackup)
 }
 
 /// The CPU usage of a guest that has `cores`, in the time `since` the last tick.
@@ -169,29 +192,12 @@ fn cpu_usage(vm: &Vm<'_>, cores: f64, now: u32, since: Duration) -> Reading<CpuU
     Reading::known(usage, moment(now), Source::Cgroup)
 }
 
-/// The memory above its `balloon` that a managed Windows VM is still going to touch in its boot.
-fn touched_during_boot(vm: &VmView) -> Mib {
-    let boots = !vm.resumed && vm.uptime.get().is_some_and(|it| it < MemoryDemand::BOOT);
-    let memory = &vm.memory;
-    match (
-        memory.balloon.configured,
-        memory.balloon.actual.get(),
-        memory.resident.get(),
-    ) {
-        (Some(target), Some(has), Some(resident)) if boots => {
-            has.saturating_sub(target.max(resident))
-        }
-        _ => Mib::ZERO,
-    }
-}
-
-/// Adds a QEMU that the decision does not see, because its VM has not opted in or is migrating in. The real observer
-/// does not ask such a process whether its guest executes.
+/// Adds a QEMU that the decision does not see, because its VM has not opted in or is migrating in.
 fn add_other(host: &mut HostView, unselected: &mut Unselected, vm: &Vm<'_>, qemu: &Qemu, now: u32) {
     let (config, resident, uptime) = (&vm.config, mib(vm.resident()), uptime(qemu, now));
     let arrives = matches!(vm.place, Place::Arriving { .. });
     let takes_all = match arrives {
-        true => config.is_auto_ballooned(),
+        true => config.is_auto_ballooned() || resident > config.memory_given() + Mib(512),
         false => config.is_windows() && span(uptime) < MemoryDemand::BOOT,
     };
     let size = if takes_all {
@@ -207,7 +213,7 @@ fn add_other(host: &mut HostView, unselected: &mut Unselected, vm: &Vm<'_>, qemu
         let size = config.memory_given();
         demand.sizes.insert(vm_id(vm.guest.id), size);
     }
-    if arrives || span(uptime) < VmView::LONGEST_BOOT {
+    if arrives || phase(vm, qemu, now) == RunPhase::Starting {
         demand.starting = demand.starting + untouched;
     }
     if !arrives && config.is_auto_ballooned() {
@@ -230,7 +236,7 @@ impl Watch {
             let is_tight = statistics.is_some_and(|it| has_little_memory(mib(it.available)));
             span(now - at)
                 >= match (is_tight, self.has_new_statistics) {
-                    _ if self.is_reduced => SHORT_INTERVAL,
+                    _ if self.is_reduced || self.need.is_none() => SHORT_INTERVAL,
                     (false, _) => NORMAL_INTERVAL,
                     (true, true) => LOW_MEMORY_INTERVAL,
                     (true, false) => SHORT_INTERVAL,
@@ -271,7 +277,7 @@ impl Watch {
     }
 
     fn view(&mut self, vm: &Vm<'_>, settings: &Settings, now: u32, since: Duration) -> VmView {
-        let Some(qemu) = &vm.qemu else {
+        let Some(qemu) = running(vm, now) else {
             return stopped(vm);
         };
         self.update(vm, qemu, now);
@@ -295,9 +301,6 @@ impl Watch {
             qemu.is_resumed,
         );
 
-        if qemu.is_prelaunch {
-            view.power = Power::Suspended("prelaunch".to_owned());
-        }
         view.cpu.usage = cpu_usage(vm, qemu.vcpus.into(), now, since);
         view.cpu.vcpus = Reading::known(qemu.vcpus, at, Source::Proc);
         view.cpu.limit = Reading::known(None, at, Source::Cgroup);
@@ -343,6 +346,7 @@ fn stopped(vm: &Vm<'_>) -> VmView {
     view.cpu.configured = config.plugged_vcpus();
     view.memory.configured = config.memory;
     view.container = config.container.as_ref().map(|_| Default::default());
+    view.memory.balloon.is_filled_at_boot = config.is_windows();
     view.memory.balloon.device = config.has_balloon();
     let balloon = &mut view.memory.balloon;
     (balloon.configured, balloon.shares, balloon.most) =

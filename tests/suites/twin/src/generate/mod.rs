@@ -3,6 +3,8 @@
 mod episodes;
 
 use fastrand::Rng;
+use vm_autoscale_decide::ENOUGH_SWAP;
+use vm_autoscale_model::Protection;
 
 use crate::day::{
     Begins, CACHES_FILL, Command, Day, END, Event, Guest, LARGE, OWN_USE, QEMU, SHRINKING, System,
@@ -26,6 +28,38 @@ pub fn day(seed: u64) -> Day {
     // A node on which the guests do not even fit at rest exists nowhere, so it gets other guests.
     let days = std::iter::repeat_with(|| Draw::day(seed, rng.fork(), overcommit));
     days.take(1000).find(fits_at_rest).unwrap()
+}
+
+/// A day of `seed` on a node with this `protection`. With all its VMs running, the node is overcommitted by `ratio` as the
+/// product counts it: their configured sizes, divided by the memory that the node has for them.
+pub fn day_at(seed: u64, ratio: f64, protection: Protection) -> Day {
+    let mut rng = Rng::with_seed(seed);
+    let draw = || {
+        let mut day = Draw::day(seed, rng.fork(), Some(100));
+        let memory = |guest: &Guest| match guest.is_container() {
+            true => guest.base,
+            false => (day.largest_size(guest) as f64 / ratio) as i64,
+        };
+        day.memory = OWN_USE + RESERVE + day.guests_that_run().map(memory).sum::<i64>();
+        protect(&mut day, protection);
+        day
+    };
+    std::iter::repeat_with(draw)
+        .take(1000)
+        .find(fits_at_rest)
+        .unwrap()
+}
+
+/// Gives the node and the VMs of `day` this `protection`.
+pub(crate) fn protect(day: &mut Day, protection: Protection) {
+    if protection != Protection::Reserve {
+        day.swap = (day.memory as f64 * ENOUGH_SWAP) as i64;
+    }
+    for guest in &mut day.guests {
+        guest.deflates_on_oom = protection == Protection::SwapAndDeflateOnOom
+            && guest.system == System::Linux
+            && guest.tag.is_some();
+    }
 }
 
 /// The speed of a rise, in MiB a second.
@@ -73,6 +107,7 @@ impl Draw {
             seed,
             sizes_fit: overcommit.is_none(),
             memory: 0,
+            swap: 0,
             guests: Vec::new(),
             // At once, or after the hour in which the agent only watches a new guest.
             caches_fill_at: if rng.bool() { 0 } else { 3700 },
@@ -145,6 +180,7 @@ impl Draw {
                 },
                 reports_stalls: !is_windows && self.chance(50),
                 onlines_modules: self.chance(60),
+                deflates_on_oom: false,
                 has_ha: self.chance(60),
                 base,
                 files: self.pick(&[512, memory / 2, memory * 2, memory * 2, memory * 2]),
@@ -168,6 +204,7 @@ impl Draw {
                 },
                 reports_stalls: true,
                 onlines_modules: false,
+                deflates_on_oom: false,
                 has_ha: self.chance(30),
                 base: self.rng.i64(16..=memory / 3),
                 files: self.pick(&[64, memory / 2, memory * 2]),

@@ -59,6 +59,10 @@ impl Judge {
                 HostCause::AgentAbsent,
             ),
             (
+                self.has_agent && !any(&|vm| vm.qemu.is_some() && vm.is_managed()),
+                HostCause::NothingManaged,
+            ),
+            (
                 OWN_USE + needs > world.day.memory,
                 HostCause::NeedsExceedNode,
             ),

@@ -37,6 +37,8 @@ pub enum Kind {
 pub enum HostCause {
     /// The agent is stopped or paused, or was until a moment ago.
     AgentAbsent,
+    /// The admin has released all running VMs, so the node is as without the agent.
+    NothingManaged,
     /// The programs of the guests alone need more than the node has.
     NeedsExceedNode,
     /// A VM has taken memory out of its balloon by `deflate-on-oom`.

@@ -180,7 +180,7 @@ impl Judge {
                 }
             }
         }
-        while world.available() < 0 {
+        while world.available() + world.day.swap < 0 {
             let kind = Kind::HostKill(self.host_cause(world));
             let id = world.kill_largest();
             self.lose(

@@ -16,8 +16,10 @@ const STALLS: u32 = 10;
 #[derive(Debug, Clone)]
 pub(crate) struct Container {
     pub(crate) started: u32,
-    /// `memory.max`.
+    /// The size that the container was last given.
     pub(crate) limit: i64,
+    /// `memory.max`.
+    pub(crate) hard_limit: i64,
     /// The size for which `memory.high` is set. The few MiB between the two limits of one size are left out.
     pub(crate) soft_limit: i64,
     pub(crate) programs: Programs,
@@ -37,6 +39,7 @@ impl Container {
         Self {
             started: now,
             limit,
+            hard_limit: limit,
             soft_limit: limit,
             programs: Programs::default(),
             cache: 0,
@@ -48,7 +51,7 @@ impl Container {
     }
 
     pub(crate) fn set_limits(&mut self, size: i64) {
-        (self.limit, self.soft_limit) = (size, size);
+        (self.limit, self.hard_limit, self.soft_limit) = (size, size, size);
     }
 
     /// Simulates the second `now`. Returns the victim of the OOM killer, and the memory that the container needed.
@@ -65,8 +68,9 @@ impl Container {
                 == System::Container {
                     has_huge_pages: true,
                 };
-            let has_crept = self.soft_limit == self.limit && (is_sudden || self.stalled > STALLS);
-            if has_crept || self.programs.size() > self.limit {
+            let has_crept =
+                self.soft_limit == self.hard_limit && (is_sudden || self.stalled > STALLS);
+            if has_crept || self.programs.size() > self.hard_limit {
                 self.kills += 1;
                 victim = Some((self.programs.kill(), need));
             }

@@ -52,6 +52,7 @@ impl World<'_> {
             What::MigrateIn { vm, speed } if can_arrive(vm) => {
                 let vm = self.vm_mut(vm);
                 let qemu = vm.qemu.insert(Qemu::start(vm.guest, &vm.config, now));
+                qemu.set_balloon(vm.target_elsewhere.unwrap_or(qemu.target));
                 qemu.settle(vm.guest, vm.guest.files);
                 qemu.is_resumed = true;
                 vm.place = Place::Arriving { speed, resident: 0 };

@@ -1,4 +1,6 @@
-//! The node in virtual time: its guests and its OOM killer, in steps of a second. It has no swap.
+//! The node in virtual time: its guests and its OOM killer, in steps of a second.
+//!
+//! Swap space only defers the OOM killer. It slows no program down, and balloons inflate slowly while any of it is in use.
 
 mod cluster;
 mod container;
@@ -96,6 +98,8 @@ pub(crate) struct Vm<'a> {
     stops_at: Option<u32>,
     /// The number of times that a kill has stopped the guest.
     deaths: u32,
+    /// The target that the agent of the other node has given to the balloon.
+    target_elsewhere: Option<i64>,
     shape: rest::Shape,
 }
 
@@ -232,6 +236,7 @@ impl<'a> World<'a> {
             starts_at: None,
             stops_at: None,
             deaths: 0,
+            target_elsewhere: None,
             shape: rest::Shape::default(),
         };
         let mut world = Self {
@@ -257,7 +262,10 @@ impl<'a> World<'a> {
             } = guest.begins
                 && with_agents
             {
-                world.reduce_elsewhere(guest.id, size);
+                world.vm_mut(guest.id).target_elsewhere = Some(size);
+                if guest.has_reduced_file() {
+                    world.reduce_elsewhere(guest.id, size);
+                }
             }
             let vm = world.vm_mut(guest.id);
             if guest.begins == Begins::Running && guest.is_container() {
@@ -280,7 +288,7 @@ impl<'a> World<'a> {
         self.vms.iter_mut().find(|vm| vm.guest.id == id).unwrap()
     }
 
-    /// MemAvailable of the node.
+    /// MemAvailable of the node; negative by the swap space in use.
     pub(crate) fn available(&self) -> i64 {
         self.day.memory - OWN_USE - self.vms.iter().map(Vm::resident).sum::<i64>()
     }
@@ -320,7 +328,7 @@ impl<'a> World<'a> {
                 0
             },
             has_jobs: now < self.jobs_until,
-            is_overloaded: self.has(Trouble::Overload),
+            is_overloaded: self.has(Trouble::Overload) || self.available() < 0,
         };
         for index in 0..self.vms.len() {
             self.step_vm(index, load);

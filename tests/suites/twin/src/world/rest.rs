@@ -32,7 +32,7 @@ impl Vm<'_> {
                 container.programs.size(),
                 container.cache,
                 container.squeezed_at.map_or(0, i64::from),
-                0,
+                container.hard_limit,
             ],
             _ => Shape::default(),
         }

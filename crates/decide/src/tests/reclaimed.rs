@@ -1,7 +1,7 @@
 //! Memory below the owner's size comes back whatever else is wrong, and the agent knows its own traces.
 
 use super::*;
-use vm_autoscale_model::{HandOverGap, Hold, MemoryNeed, OutcomeCause, Repayment};
+use vm_autoscale_model::{FileUpdate, HandOverGap, Hold, LiveSize, MemoryNeed, OutcomeCause};
 
 fn known(story: &Story, mib: u64) -> Reading<Mib> {
     Reading::known(Mib(mib), story.snapshot.at, Source::Qemu)
@@ -18,9 +18,9 @@ fn wait(story: &mut Story, seconds: u64) {
     story.snapshot = later(story.snapshot.clone(), Duration::from_secs(seconds));
 }
 
-fn repaid(story: &mut Story) -> Option<Repayment> {
+fn repaid(story: &mut Story) -> Option<LiveSize> {
     let plan = story.tick();
-    (plan.changes.iter()).find_map(|change| plan.loans.repayment(change))
+    (plan.changes.iter()).find_map(|change| plan.reclaimed.live_size(change))
 }
 
 /// Reports the end of a change of the balloon, which only QEMU gets.
@@ -117,7 +117,10 @@ fn only_a_pause_and_a_migration_stop_a_repayment() {
     story.vm(101).lock = None;
     story.snapshot.cluster.pause = Some(Pause::new("root", NOW, "", false));
     let plan = story.tick();
-    assert_eq!((plan.changes.len(), plan.loans.lent.len()), (0, 1));
+    assert_eq!(
+        (plan.changes.len(), plan.reclaimed.configured.len()),
+        (0, 1)
+    );
 }
 
 #[test]
@@ -136,19 +139,22 @@ fn a_balloon_that_pvestatd_has_filled_is_repaid_and_only_then_taken_over() {
     let balloon = &mut story.vm(101).memory.balloon;
     (balloon.shares, balloon.configured) = (None, Some(Mib(1024)));
     for _ in 0..3 {
-        assert_eq!(story.tick().loans.unrecorded, []);
+        assert_eq!(story.tick().reclaimed.file_updates, []);
         wait(&mut story, 40);
     }
 
     story.vm(101).lock = Some("backup".into());
     story.vm(101).memory.need = memory_need(3900);
     wait(&mut story, 1);
-    let repayment = repaid(&mut story).unwrap();
-    ended(&mut story, (4096, repayment.size.0), Outcome::Applied);
+    let live = repaid(&mut story).unwrap();
+    ended(&mut story, (4096, live.size.0), Outcome::Applied);
     story.vm(101).lock = None;
     story.tick();
     wait(&mut story, 3);
-    assert_eq!(story.tick().loans.unrecorded, [repayment]);
+    assert_eq!(
+        story.tick().reclaimed.file_updates,
+        [(live.vm, FileUpdate::StopAutoBallooning)]
+    );
 }
 
 #[test]
@@ -180,14 +186,21 @@ fn a_slow_shrink_is_stopped_when_the_need_passes_its_target() {
     for (need, keeps) in [(2000, None), (3000, Some(Mib(4096)))] {
         let mut story = lent(need);
         running(&mut story, 4096, 3072);
-        let outdated = story.tick().loans.outdated_shrinks;
+        let outdated = story.tick().reclaimed.outdated_shrinks;
         assert_eq!(outdated.first().map(|it| it.size), keeps);
     }
 }
 
 #[test]
-fn the_file_gets_a_repayment_when_nothing_blocks_it() {
-    let unrecorded = |story: &mut Story| story.tick().loans.unrecorded.first().map(|it| it.size);
+fn the_file_gets_a_lasting_size_when_nothing_blocks_it() {
+    let unrecorded = |story: &mut Story| {
+        story
+            .tick()
+            .reclaimed
+            .file_updates
+            .first()
+            .map(|(_, update)| *update)
+    };
     let mut story = lent(3900);
     ended(&mut story, (4096, 6144), Outcome::Applied);
     assert_eq!(unrecorded(&mut story), None, "another one can follow");
@@ -195,13 +208,19 @@ fn the_file_gets_a_repayment_when_nothing_blocks_it() {
     story.vm(101).lock = Some("backup".into());
     assert_eq!(unrecorded(&mut story), None);
     story.vm(101).lock = None;
-    assert_eq!(unrecorded(&mut story), Some(Mib(6144)));
+    assert_eq!(
+        unrecorded(&mut story),
+        Some(FileUpdate::Size(Lever::Balloon, Mib(6144)))
+    );
 
     // After a restart or a migration, the agent cannot tell the size from a balloon on its way down.
     story.learned = Learned::default();
     assert_eq!(unrecorded(&mut story), None);
     wait(&mut story, 30);
-    assert_eq!(unrecorded(&mut story), Some(Mib(6144)));
+    assert_eq!(
+        unrecorded(&mut story),
+        Some(FileUpdate::Size(Lever::Balloon, Mib(6144)))
+    );
     story.vm(101).memory.need = Reading::unknown("the guest boots");
     assert_eq!(unrecorded(&mut story), None);
 }

@@ -1,6 +1,6 @@
-//! Repays loans without `qm` or `pct`, and writes the new sizes to the configuration afterwards.
+//! Reclaims and returns memory without `qm` or `pct`, and updates the configuration where it must follow.
 //!
-//! A repayment needs no lock, no quorum and no file. Proxmox VE does the same: pvestatd sets balloons through QMP during a
+//! Such a change needs no lock, no quorum and no file. Proxmox VE does the same: pvestatd sets balloons through QMP during a
 //! backup (AutoBalloon.pm: compute_alg1), and `pct set --memory` writes only the control group (LXC/Config.pm:
 //! vmconfig_hotplug_pending).
 
@@ -17,31 +17,37 @@ use crate::guest_lock::{LOCK_TIMEOUT, lock_guest};
 use crate::judge::{CommandResult, judge};
 use crate::levers::size_option;
 use crate::slots::Slot;
-use vm_autoscale_cluster::{Baseline, pause};
+use vm_autoscale_cluster::{Baseline, Occasion, pause};
 use vm_autoscale_host::clock;
 use vm_autoscale_model::{
-    Amount, Change, ChangeResult, GuestKind, Mib, Outcome, OutcomeCause, Reading, Repayment, VmId,
+    Amount, Change, ChangeResult, FileUpdate, GuestKind, LiveSize, Mib, Outcome, OutcomeCause,
+    Reading, VmId,
 };
 use vm_autoscale_pve::{VmConfig, pmxcfs};
 
-/// The time for which a repayment waits for the files. They usually answer within a millisecond; otherwise the decision
+/// The time for which a change waits for the files. They usually answer within a millisecond; otherwise the decision
 /// stands, which has read them within the last seconds.
 const FILES_BEFORE: Duration = Duration::from_millis(20);
 /// The same after the guest has its memory.
 const FILES_AFTER: Duration = Duration::from_secs(1);
 
 impl Executor {
-    /// Makes `change`, which is `repayment`, and reports it.
-    pub async fn repay(
+    /// Makes `change`, which sets the size `live`, and reports it.
+    pub async fn set_live(
         &self,
         change: Change,
-        repayment: Repayment,
+        live: LiveSize,
         reports: mpsc::UnboundedSender<Report>,
     ) {
         let started = Instant::now();
         let (outcome, now) = match change.lever.guest() {
-            GuestKind::Qemu => self.repay_with(&self.qemu, &change, repayment).await,
-            GuestKind::Lxc => self.repay_with(&self.lxc, &change, repayment).await,
+            GuestKind::Qemu => self.set_live_with(&self.qemu, &change, live).await,
+            GuestKind::Lxc => self.set_live_with(&self.lxc, &change, live).await,
+        };
+        let report = if change.grows() {
+            Report::Returned
+        } else {
+            Report::Done
         };
         let done = ChangeResult {
             change,
@@ -51,24 +57,45 @@ impl Executor {
             took: started.elapsed(),
         };
         // Sending fails only while the daemon stops.
-        let _ = reports.send(Report::Repaid(Box::new(done)));
+        let _ = reports.send(report(Box::new(done)));
     }
 
-    async fn repay_with(
+    async fn set_live_with(
         &self,
         actuator: &impl Actuator,
         change: &Change,
-        repayment: Repayment,
+        live: LiveSize,
     ) -> (Outcome, Reading<Amount>) {
-        let raised = async {
-            let config = self.check_repayment(change.vm).await?;
-            self.raise(actuator, repayment, config.as_ref()).await
+        let floor = self.setter(live.lever.guest()).floors.hold(live.vm);
+        let set = async {
+            let config = self.check_live(change).await?;
+            if change.grows() {
+                self.raise(actuator, live, config.as_ref()).await?;
+                return Ok(read_until_target(actuator, change).await);
+            }
+            // A guest that has deflated its balloon since the decision needs that memory.
+            let deflates = config.is_some_and(|config| config.deflate_on_oom == Some(true));
+            let most = if deflates {
+                Mib::from_f64(change.from.value())
+            } else {
+                Mib(u64::MAX)
+            };
+            self.lower(live, most).await?;
+            tokio::select! {
+                biased;
+                () = floor.until_above(live.size) => Err(OutcomeCause::Overtaken),
+                settled = read_until_target(actuator, change) => Ok(settled),
+            }
         };
-        if let Err(why) = raised.await {
-            let now = actuator.read(change.vm, change.lever).await;
-            return (Outcome::Skipped(why), now);
-        }
-        let (read_back, is_moving) = read_until_target(actuator, change).await;
+        let (read_back, is_moving) = match set.await {
+            Ok(settled) => settled,
+            Err(why) => {
+                return (
+                    Outcome::Skipped(why),
+                    actuator.read(change.vm, change.lever).await,
+                );
+            }
+        };
         let (ran, guest) = (CommandResult::Returned, GuestReaction::UsesAll);
         let outcome = match judge(change, &ran, &read_back, &guest, false) {
             Outcome::Refused(_) if change.lever.moves_balloon() => {
@@ -80,20 +107,31 @@ impl Executor {
     }
 
     /// Ends the running shrink of a balloon, and leaves the VM the size of `keeps`.
-    pub async fn stop_shrink(&self, keeps: Repayment) {
+    pub async fn stop_shrink(&self, keeps: LiveSize) {
         if let Err(why) = self.raise(&self.qemu, keeps, None).await {
             tracing::debug!("VM {}: the shrink is not stopped yet: {why}", keeps.vm);
         }
     }
 
-    /// Checks for a pause or a migration that has begun since the decision. Returns the configuration if it is readable now.
-    async fn check_repayment(&self, vm: VmId) -> Result<Option<VmConfig>, OutcomeCause> {
+    /// Lowers the target of a balloon, unless the guest has more than `most`.
+    pub(super) async fn lower(&self, live: LiveSize, most: Mib) -> Result<(), OutcomeCause> {
+        let floor = self.setter.floors.hold(live.vm);
+        let mut target = floor.target.lock().await;
+        *target = Mib::ZERO;
+        floor.enforced.send_replace(Mib::ZERO);
+        self.qemu.lower(live.vm, live.size, most).await
+    }
+
+    /// Checks for a migration that has begun since the decision, and before a shrink for a pause. Returns the configuration if
+    /// it is readable now.
+    async fn check_live(&self, change: &Change) -> Result<Option<VmConfig>, OutcomeCause> {
+        let (vm, shrinks) = (change.vm, !change.grows());
         let (files, layout, node) = (self.files.clone(), self.layout.clone(), self.node.clone());
         let check = move || {
-            if pause::effective_for_node(&layout).is_some() {
+            if shrinks && pause::effective_for_node(&layout).is_some() {
                 return Err(OutcomeCause::Paused);
             }
-            if let Ok(Some(pause)) = pause::for_cluster(&files) {
+            if shrinks && let Ok(Some(pause)) = pause::for_cluster(&files) {
                 return Err(OutcomeCause::ClusterPaused(pause.by));
             }
             let text = pmxcfs::read_vm_config(&layout, &node, vm).ok().flatten();
@@ -107,11 +145,11 @@ impl Executor {
         checked.ok().and_then(Result::ok).unwrap_or(Ok(None))
     }
 
-    /// Gives the running guest the size of `repayment`, and keeps the commands that run meanwhile from undoing this.
-    async fn raise(
+    /// Gives the running guest this size, and keeps the commands that run meanwhile from undoing this.
+    pub(super) async fn raise(
         &self,
         actuator: &impl Actuator,
-        Repayment { vm, lever, size }: Repayment,
+        LiveSize { vm, lever, size }: LiveSize,
         config: Option<&VmConfig>,
     ) -> Result<(), OutcomeCause> {
         let floor = self.setter(lever.guest()).floors.hold(vm);
@@ -136,54 +174,69 @@ impl Executor {
             Ok(Ok(Ok(Some(text)))) => configured_size(&VmConfig::parse(&text)),
             _ => size,
         };
+        // The file of a VM has its configured size also while memory is reclaimed, so only a new value counts.
+        let is_new =
+            !lever.moves_balloon() || config.is_some_and(|it| configured_size(it) != in_file);
         // The read-back shows a failure.
-        let _ = set(in_file.max(size), None).await;
+        let _ = set(if is_new { in_file.max(size) } else { size }, None).await;
         Ok(())
     }
 
-    /// Writes the size of `repayment` to the configuration, with the checks of an ordinary change. This ends the auto-ballooning
-    /// of a VM. `tags` are those of the guest at the time of the decision.
-    pub async fn record_repayment(
+    /// Makes `update` in the configuration of `vm`, with the checks of an ordinary change. `tags` are those of the guest at
+    /// the time of the decision.
+    pub async fn update_file(
         &self,
-        repayment: Repayment,
+        vm: VmId,
+        update: FileUpdate,
         tags: &[String],
         slot: Slot,
-    ) -> RecordedRepayment {
-        let Repayment { vm, lever, size } = repayment;
+    ) -> UpdatedFile {
+        let kind = match update {
+            FileUpdate::Size(lever, _) => lever.guest(),
+            _ => GuestKind::Qemu,
+        };
         let mut new_baseline = None;
-        let setter = self.setter(lever.guest());
+        let setter = self.setter(kind);
         let _floor = setter.floors.hold(vm);
         let record = async {
             let checked = setter.check_lines(vm).await;
             checked.map_err(OutcomeCause::from_error)?;
-            // The guest can have been released. Only an auto-ballooned VM lends memory without a baseline.
+            // The guest can have been released. Any other update follows a change that has stored a baseline.
             let config = self.config(vm).await?;
             if config.tags != tags {
                 return Err(OutcomeCause::Retagged);
             }
-            if !takes_over(&config) && self.facts(vm).await?.is_none() {
+            if update != FileUpdate::StopAutoBallooning && self.facts(vm).await?.is_none() {
                 return Err(OutcomeCause::Edited);
             }
             let authorization = self.authorize(vm).await?;
             new_baseline = authorization.new_baseline;
-            let config = authorization.config;
-            let position = match lever.guest() {
-                GuestKind::Qemu => self.qemu.read(vm, lever).await,
-                GuestKind::Lxc => self.lxc.read(vm, lever).await,
+            let option = match update {
+                FileUpdate::StopAutoBallooning => [("shares", "0".to_owned())],
+                FileUpdate::RestoreBalloon => {
+                    self.edit_file(vm, |guest, files, _| {
+                        guest.restore_balloon(files, clock::now())
+                    })
+                    .await?;
+                    setter.update_line(vm, Occasion::AfterCommand).await;
+                    return Ok(());
+                }
+                FileUpdate::Size(lever, size) => {
+                    let position = match kind {
+                        GuestKind::Qemu => self.qemu.read(vm, lever).await,
+                        GuestKind::Lxc => self.lxc.read(vm, lever).await,
+                    };
+                    if configured_size(&authorization.config) == size
+                        || position.get() != Some(Amount::Memory(size))
+                    {
+                        return Ok(());
+                    }
+                    [(size_option(lever).name(), size.0.to_string())]
+                }
             };
-            // pvestatd can have stopped the balloon on its way.
-            let is_valid = |at: Amount| {
-                at == Amount::Memory(size) || takes_over(&config) && at.value() < size.as_f64()
-            };
-            if configured_size(&config) >= size || !position.get().is_some_and(is_valid) {
-                return Ok(());
-            }
-            let shares = takes_over(&config).then(|| ("shares", "0".to_owned()));
-            let size = (size_option(lever).name(), size.0.to_string());
-            let option = Vec::from_iter(shares.into_iter().chain([size]));
             match CommandResult::from_set(setter.set(vm, &option).await) {
                 CommandResult::Returned if setter.has_options(vm, &option).await? => Ok(()),
-                CommandResult::Returned => Err(OutcomeCause::NoEffect(lever.guest())),
+                CommandResult::Returned => Err(OutcomeCause::NoEffect(kind)),
                 CommandResult::Declined(OutcomeCause::Overtaken) => Ok(()),
                 CommandResult::Declined(why)
                 | CommandResult::NothingSet(why)
@@ -193,25 +246,20 @@ impl Executor {
             }
         };
         let result = slot.hold_during(record).await;
-        RecordedRepayment {
+        UpdatedFile {
             new_baseline,
             result,
         }
     }
 }
 
-/// The result of writing a repayment to the configuration.
+/// The result of a [`FileUpdate`].
 #[derive(Debug)]
-pub struct RecordedRepayment {
+pub struct UpdatedFile {
     /// The owner's settings, if they were stored for this change.
     pub new_baseline: Option<Baseline>,
     /// The reason why the command was not started, or failed.
     pub result: Result<(), OutcomeCause>,
-}
-
-/// Whether the balloon is that of pvestatd until the agent sets `shares: 0`.
-fn takes_over(config: &VmConfig) -> bool {
-    config.kind() == GuestKind::Qemu && config.shares != Some(0)
 }
 
 /// The least memory that the guest has by its configuration.

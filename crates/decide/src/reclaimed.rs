@@ -1,0 +1,247 @@
+//! Reclaiming memory for the node, and returning it up to the configured size, need only the running guest.
+//!
+//! The agent sets the balloon through QEMU's monitor, as pvestatd does, or the limit of a container in its control group. So
+//! a lock, a lost quorum or a slow `qm` stops neither. The configuration file keeps the configured size. Only a lasting size,
+//! such as one of `shrink: always`, is written there, as soon as nothing blocks an ordinary change.
+
+use std::time::Duration;
+
+use vm_autoscale_model::{
+    Change, FileUpdate, GuestKind, Lever, LiveSize, Mib, Moment, Reason, Reclaimed, Resource, Size,
+    Snapshot, VmView,
+};
+
+use super::gates;
+use super::learned::Learned;
+use super::levers::{UsableLever, usable_lever};
+use super::node_memory::{auto_ballooning_minimum, is_set_by_agent};
+use super::proposal::Proposal;
+
+/// The time after a return until the file gets a lasting size. A guest whose need rises fast gets the next one sooner.
+const RECORDED_AFTER: Duration = Duration::from_secs(2);
+/// The same for a size that the agent has not set since its start, and that can be a balloon on its way down.
+const UNKNOWN_RECORDED_AFTER: Duration = Duration::from_secs(30);
+
+/// The lever with which the agent or pvestatd reduces the memory of `vm`.
+fn memory_lever(vm: &VmView) -> Lever {
+    match vm.kind() {
+        GuestKind::Qemu => Lever::Balloon,
+        GuestKind::Lxc => Lever::Limit,
+    }
+}
+
+/// The configured size for `lever`, if that is the [`memory_lever`]. It is unknown while an admin is setting it.
+fn owners_size(vm: &VmView, lever: &UsableLever, snapshot: &Snapshot) -> Option<Size> {
+    let edits = snapshot.cluster.by_hand.iter();
+    let is_edited = edits
+        .filter(|edit| edit.vm == vm.id && !edit.settled)
+        .any(|edit| edit.option.lever_of(vm.kind()) == lever.lever);
+    (memory_lever(vm) == lever.lever && !is_edited).then(|| lever.owners_size(vm))
+}
+
+/// The size up to which a growth with `lever` returns reclaimed memory; `None` if the guest has its configured size.
+pub(super) fn returned_at(vm: &VmView, lever: &UsableLever, snapshot: &Snapshot) -> Option<Size> {
+    owners_size(vm, lever, snapshot).filter(|size| lever.grows_to(*size))
+}
+
+/// Checks the obstacles to a return up to `to`. It overtakes a change in progress only if the guest is `short`, or is
+/// about to need more than that change leaves it.
+pub(super) fn check_return(
+    (vm, lever): (&VmView, &UsableLever),
+    (to, short): (Size, bool),
+    snapshot: &Snapshot,
+    learned: &Learned,
+    now: Moment,
+) -> Result<(), Reason> {
+    check_migration(vm)?;
+    let trace = &learned.state(vm.id, Resource::Memory).trace;
+    let (_, ahead) = trace.rise();
+    // A pause must not make a guest lose a process for memory that the agent has taken.
+    let is_pressed = vm.memory.need.value().is_some_and(gates::is_short);
+    let runs_out = is_pressed || needs_more(vm, lever, lever.position - ahead, 1.0);
+    if !(runs_out && is_set_by_agent(vm)) {
+        check_pause(snapshot)?;
+    }
+    let running = vm.running_changes.iter();
+    let running = running.filter(|change| change.lever.resource() == Resource::Memory);
+    let mut targets = running
+        .map(|change| Size::from(change.to))
+        .chain(trace.rises_to(now).map(Size::from));
+    let to = lever.position_for(to);
+    let is_overtaken = |target: Size| {
+        // In a rise, the balloon gets its next target before it has reached the last one.
+        let arrives = target - lever.position <= Mib(512).into();
+        let ahead = if arrives { ahead } else { Size::ZERO };
+        to > target && (short || needs_more(vm, lever, target - ahead, 0.5))
+    };
+    // Until the file has `shares: 0`, pvestatd can replace the target of a return.
+    let was_stopped =
+        runs_out && auto_ballooning_minimum(vm).is_some() && trace.has_stopped_rising(now);
+    match was_stopped || targets.all(is_overtaken) {
+        true => Ok(()),
+        false => Err(Reason::InProgress),
+    }
+}
+
+/// Checks the obstacles to a lower target of the balloon.
+pub(super) fn check_reclaim(vm: &VmView, snapshot: &Snapshot) -> Result<(), Reason> {
+    check_migration(vm).and(check_pause(snapshot))?;
+    let mut running = vm.running_changes.iter();
+    match running.any(|change| change.lever.resource() == Resource::Memory) {
+        true => Err(Reason::InProgress),
+        false => Ok(()),
+    }
+}
+
+fn check_pause(snapshot: &Snapshot) -> Result<(), Reason> {
+    let by = snapshot.cluster.pause.as_ref().map(|it| it.by.clone());
+    by.map_or(Ok(()), |by| Err(Reason::Paused { by }))
+}
+
+/// pvestatd leaves the balloon of a migrating VM alone too (AutoBalloon.pm: compute_alg1).
+fn check_migration(vm: &VmView) -> Result<(), Reason> {
+    let lock = vm.lock.clone().filter(|lock| lock == "migrate");
+    lock.map_or(Ok(()), |lock| Err(Reason::Locked { lock }))
+}
+
+/// Whether the guest would have less than this `fraction` of its margin free with `lever` at `position`.
+fn needs_more(vm: &VmView, lever: &UsableLever, position: Size, fraction: f64) -> bool {
+    let need = vm.memory.need.value().filter(|need| !need.includes_cache);
+    need.is_some_and(|need| {
+        let margin = Size::from(gates::least_free(vm.kind(), need.need));
+        lever.position_for(Size::from(need.need) + margin * fraction) > position
+    })
+}
+
+/// The reclaimed memory of the guests with these `proposals` and `changes`, on a node that has this `spare` memory.
+pub(super) fn reclaimed(
+    (proposals, changes): (&[Proposal], &[Change]),
+    spare: Size,
+    snapshot: &Snapshot,
+    learned: &Learned,
+    (now, oldest): (Moment, Duration),
+) -> Reclaimed {
+    let mut all = Reclaimed::default();
+    let has_lever =
+        |p: &&Proposal| p.verdict.resource == Resource::Memory && p.verdict.lever.is_some();
+    for proposal in proposals.iter().filter(has_lever) {
+        let Some(vm) = snapshot.vms.get(&proposal.verdict.vm) else {
+            continue;
+        };
+        let Ok(lever) = usable_lever(vm, memory_lever(vm), now, oldest) else {
+            continue;
+        };
+        let Some(configured) = owners_size(vm, &lever, snapshot) else {
+            continue;
+        };
+        let position = |size| lever.position_for(size).to_mib();
+        if lever.grows_to(configured) {
+            all.configured.insert(vm.id, position(configured));
+        }
+
+        let trace = &learned.state(vm.id, Resource::Memory).trace;
+        let keeps = position(lever.allocation.min(configured));
+        let is_agents = is_set_by_agent(vm) || !vm.running_changes.is_empty();
+        let is_outdated = |(_, target): (Size, Size)| {
+            target < keeps.into() && needs_more(vm, &lever, target - trace.rise().1, 0.5)
+        };
+        if is_agents
+            && proposal.target.is_none()
+            && trace.size_and_target(vm, now).is_some_and(is_outdated)
+        {
+            all.outdated_shrinks.push(LiveSize {
+                vm: vm.id,
+                lever: lever.lever,
+                size: keeps,
+            });
+        }
+
+        let own = Vec::from_iter(changes.iter().filter(|change| change.vm == vm.id));
+        let is_unedited = (learned.hand_hold(vm.id, Resource::Memory, now, |_| true)).is_none();
+        let update = if vm.memory.balloon.is_automatic() {
+            // pvestatd sets a new target every ten seconds.
+            let is_live = own.iter().all(|change| all.live_size(change).is_some());
+            let is_moved = !own.is_empty() || trace.overrides_pvestatd();
+            (is_live && is_moved && is_unedited).then_some(FileUpdate::StopAutoBallooning)
+        } else {
+            let is_settled = match trace.is_at_raised_target() {
+                true => trace.rested(now) >= RECORDED_AFTER,
+                false => trace.rested(now) >= UNKNOWN_RECORDED_AFTER && is_unedited,
+            };
+            file_update(vm, &lever, configured, proposal).filter(|_| is_settled && own.is_empty())
+        };
+        let can_write = |_: &FileUpdate| {
+            vm.running_changes.is_empty() && gates::blocked(vm, snapshot).is_none()
+        };
+        all.file_updates
+            .extend(update.filter(can_write).map(|it| (vm.id, it)));
+    }
+    let mut at_stop = returns_at_stop(proposals, spare);
+    at_stop.retain(|change| all.live_size(change).is_some());
+    Reclaimed { at_stop, ..all }
+}
+
+/// The update of a file that does not have the lasting size of its guest.
+fn file_update(
+    vm: &VmView,
+    lever: &UsableLever,
+    configured: Size,
+    proposal: &Proposal,
+) -> Option<FileUpdate> {
+    let (memory, owner, size) = (&vm.memory, &vm.owner_settings, lever.position.to_mib());
+    let (is_within, present) = (
+        lever.allocation <= configured,
+        FileUpdate::Size(lever.lever, size),
+    );
+    if vm.kind() == GuestKind::Lxc {
+        return (is_within && memory.configured < size).then_some(present);
+    }
+    // A guest has all its memory until its balloon driver runs, which also sends the statistics.
+    let in_file = memory
+        .balloon
+        .configured
+        .filter(|_| proposal.verdict.wanted.is_some())?;
+    let rests_at_configured = proposal
+        .rests_at
+        .is_some_and(|it| it + lever.grain() > configured);
+    if is_within && rests_at_configured && memory.configured == owner.memory {
+        let is_pending =
+            |option: &String| ["memory", "balloon", "shares"].contains(&option.as_str());
+        let restores = proposal.is_automatic
+            && Some(in_file) != owner.balloon
+            && !vm.pending.iter().any(is_pending);
+        return restores.then_some(FileUpdate::RestoreBalloon);
+    }
+    // QEMU rounds to pages. Proxmox VE refuses a balloon above a pending `memory`.
+    let differs = match in_file < size {
+        true => is_within && in_file + Mib(1) < size,
+        false => lever.allocation >= configured && size + Mib(1) < in_file,
+    };
+    (differs && memory.balloon.most.is_none_or(|most| size <= most)).then_some(present)
+}
+
+/// Divides all `spare` memory among the reduced guests. Without the agent, a free buffer helps none of them.
+fn returns_at_stop(proposals: &[Proposal], spare: Size) -> Vec<Change> {
+    let reduced = proposals
+        .iter()
+        .filter(|p| p.verdict.resource == Resource::Memory && p.target.is_none());
+    let reduced = reduced.filter_map(|p| {
+        let stake = p.stake.as_ref()?;
+        Some((p, &stake.lever, stake.grows_to? - stake.lever.allocation))
+    });
+    let lacking: Size = reduced.clone().map(|(.., lacks)| lacks).sum();
+    let change = |(proposal, lever, lacks): (&Proposal, &UsableLever, Size)| {
+        let to = match spare < lacking {
+            true => lever
+                .stops
+                .stop_at_most(lever.allocation + lacks * (spare / lacking).max(0.0)),
+            false => lever.allocation + lacks,
+        };
+        let original = lever.amount(lever.allocation + lacks);
+        lever.grows_to(to).then(|| Change {
+            reason: Reason::GetsBack { original },
+            ..proposal.change_to(lever, to)
+        })
+    };
+    reduced.filter_map(change).collect()
+}

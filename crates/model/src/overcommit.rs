@@ -1,0 +1,60 @@
+//! How far a node is overcommitted, and how far that is safe.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::Mib;
+
+/// The configured memory of a node's running VMs, compared with the memory that the node has for them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct Overcommit {
+    /// The sum of the configured sizes.
+    pub configured_mib: Mib,
+    /// The node's memory without the reserve, and without what the node itself and its containers use.
+    pub capacity_mib: Mib,
+    /// The largest safe sum of the configured sizes.
+    pub safe_mib: Mib,
+    /// What protects the guests of this node.
+    pub protection: Protection,
+}
+
+/// What bridges the seconds until balloons have moved.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Protection {
+    /// Only the reserve.
+    Reserve,
+    /// The node has swap space of at least a quarter of its memory.
+    Swap,
+    /// The node has that swap space, and all managed Linux VMs have `deflate-on-oom`.
+    SwapAndDeflateOnOom,
+}
+
+impl Overcommit {
+    /// The configured memory that can be added within the safe limit.
+    pub fn left(self) -> Mib {
+        self.safe_mib.saturating_sub(self.configured_mib)
+    }
+
+    /// Whether the node is beyond its safe limit, by at least the 0.01 that its sentence can show.
+    pub fn is_unsafe(self) -> bool {
+        self.ratio(self.configured_mib) - self.ratio(self.safe_mib) >= 0.01
+    }
+
+    /// `size` as a multiple of the capacity.
+    pub fn ratio(self, size: Mib) -> f64 {
+        size.as_f64() / self.capacity_mib.as_f64().max(1.0)
+    }
+}
+
+impl fmt::Display for Overcommit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let shown = |size| (self.ratio(size) * 100.0).round() / 100.0;
+        let (ratio, safe) = (shown(self.configured_mib), shown(self.safe_mib));
+        match ratio > 1.0 {
+            true => write!(f, "Overcommitted {ratio} times; safe up to {safe}"),
+            false => write!(f, "Not overcommitted ({ratio} times); safe up to {safe}"),
+        }
+    }
+}
