@@ -34,7 +34,8 @@ impl Settings {
     }
 
     /// Whether `vm` has [`EXCLUDING_TAG`] without effect. A tenant can set a tag that is not registered, so such a tag ends
-    /// no bill, no opt-in by a registered tag, and no maximum of a guest in `select.vms`.
+    /// no bill, no opt-in by a registered tag, and no limits of a guest in `select.vms`, whether the configuration or a
+    /// command has set them.
     pub fn ignores_excluding_tag(&self, vm: &Candidate<'_>) -> bool {
         let registered = &vm.member.registered_tags;
         if !has_tag(vm.tags) || has_tag(registered) {
@@ -48,7 +49,8 @@ impl Settings {
             Selection::No => false,
             Selection::Unusable(_) => is_held || is_listed,
             Selection::Managed(own) => {
-                is_held || own.is_billed(&self.ledger) || (is_listed && own.has_maximum())
+                let is_limited = own.has_maximum() || vm.member.has_user_settings;
+                is_held || own.is_billed(&self.ledger) || (is_listed && is_limited)
             }
         }
     }

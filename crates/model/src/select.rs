@@ -45,7 +45,7 @@ pub enum VmPattern {
     Tag(String),
 }
 
-/// What only administrators can set for one guest, outside of its configuration.
+/// What the cluster stores about one guest, outside of its configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Membership {
     /// The resource pool of the guest.
@@ -55,6 +55,9 @@ pub struct Membership {
     /// Whether a release has taken the guest out of `select.vms`. A tag can still opt it in.
     #[serde(skip)]
     pub is_released: bool,
+    /// Whether `manage`, `limits` or `hint` has stored settings for the guest.
+    #[serde(skip)]
+    pub has_user_settings: bool,
 }
 
 /// The properties by which a guest is selected.
@@ -218,7 +221,7 @@ mod tests {
             member: Membership {
                 pool: Some("prod/web".to_owned()),
                 registered_tags: registered.iter().map(ToString::to_string).collect(),
-                is_released: false,
+                ..Membership::default()
             },
         }
     }

@@ -27,7 +27,7 @@ pub(super) struct OptionalFiles {
     pub(super) other_nodes: bool,
     /// The pools and registered tags.
     pub(super) membership: bool,
-    /// The marks of released guests. Each tick reads them, because a release must hold at once.
+    /// The guests that are released or have stored limits. Each tick reads them, because a release must hold at once.
     pub(super) released: bool,
 }
 
@@ -106,7 +106,7 @@ impl Files {
         let datacenter = self.datacenter.as_ref().map(|(_, last)| last.clone());
         let mut datacenter = datacenter.unwrap_or_default();
         if needed.released
-            && let Err(e) = datacenter.refresh_released(&self.layout)
+            && let Err(e) = datacenter.refresh_guests(&self.layout)
         {
             vms = vms.and(Err(e.to_string()));
         }

@@ -1,11 +1,11 @@
 //! Reads the datacenter's information about VMs: their resource pools (`user.cfg`), the registered tags
-//! (`datacenter.cfg`) and the marks of released guests. Only users with permissions on the datacenter can change these
-//! files.
+//! (`datacenter.cfg`) and which guests are released or have stored limits. A user who can only edit a guest's options
+//! changes none of these.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::config_file::VmConfig;
 use super::pmxcfs::{self, PmxcfsError};
@@ -22,6 +22,7 @@ pub struct Datacenter {
     registered_tags: BTreeSet<String>,
     user_tags: UserTags,
     released: BTreeSet<VmId>,
+    with_user_settings: BTreeSet<VmId>,
 }
 
 /// The tags that users without `Sys.Modify` on `/` can add and remove, unless they are registered.
@@ -42,35 +43,42 @@ impl Datacenter {
     pub fn read(layout: &Layout) -> Result<Self, PmxcfsError> {
         let text = |path: &Path| pmxcfs::read_settled(layout, path).map(Option::unwrap_or_default);
         let options = text(&layout.datacenter_config())?;
-        Ok(Self {
+        let mut datacenter = Self {
             pools: pools(&text(&layout.user_config())?),
             registered_tags: registered_tags(&options),
             user_tags: user_tags(&options),
-            released: released(layout)?,
-        })
+            ..Self::default()
+        };
+        datacenter.refresh_guests(layout)?;
+        Ok(datacenter)
     }
 
-    /// Reads only the files that the rules of `select` need, so that the others may be unreadable.
+    /// As [`Self::read`], but the files that the rules of `select` do not need may be unreadable.
     ///
     /// # Errors
     /// As for [`Self::read`].
     pub fn read_for(layout: &Layout, select: &Select) -> Result<Self, PmxcfsError> {
-        if select.uses_membership() {
-            return Self::read(layout);
+        // The registered tags also decide whether `no-autoscale` counts.
+        let all = Self::read(layout);
+        if all.is_ok() || select.uses_membership() {
+            return all;
         }
         let mut datacenter = Self::default();
         if !select.vms.is_empty() {
-            datacenter.refresh_released(layout)?;
+            datacenter.refresh_guests(layout)?;
         }
         Ok(datacenter)
     }
 
-    /// Reads the marks of released guests again.
+    /// Reads again which guests are released, and which have stored limits or hints.
     ///
     /// # Errors
-    /// Their directory exists but cannot be read.
-    pub fn refresh_released(&mut self, layout: &Layout) -> Result<(), PmxcfsError> {
-        self.released = released(layout)?;
+    /// A directory exists but cannot be read.
+    pub fn refresh_guests(&mut self, layout: &Layout) -> Result<(), PmxcfsError> {
+        self.released = guests_in(layout.released_dir(), |name| name.strip_suffix(".json"))?;
+        // A file that is being replaced is listed with its temporary name.
+        self.with_user_settings =
+            guests_in(layout.user_settings_dir(), |name| name.split('.').next())?;
         Ok(())
     }
 
@@ -80,6 +88,7 @@ impl Datacenter {
         let registered = tags.filter(|tag| self.registered_tags.contains(*tag));
         Membership {
             is_released: self.released.contains(&vm),
+            has_user_settings: self.with_user_settings.contains(&vm),
             pool: self.pools.get(&vm).cloned(),
             registered_tags: registered.map(|tag| tag.to_ascii_lowercase()).collect(),
         }
@@ -147,13 +156,9 @@ impl Datacenter {
     }
 }
 
-/// The guests that have the mark of a release.
-fn released(layout: &Layout) -> Result<BTreeSet<VmId>, ReadError> {
-    let path = layout.released_dir();
-    let guest = |file: &fs::DirEntry| -> Option<VmId> {
-        let name = file.file_name();
-        name.to_str()?.strip_suffix(".json")?.parse().ok()
-    };
+/// The guests that have a file in the directory `path`. `vmid` finds the number in the name of a file.
+fn guests_in(path: PathBuf, vmid: fn(&str) -> Option<&str>) -> Result<BTreeSet<VmId>, ReadError> {
+    let guest = |file: &fs::DirEntry| vmid(file.file_name().to_str()?)?.parse::<VmId>().ok();
     match fs::read_dir(&path).and_then(|files| files.collect::<io::Result<Vec<_>>>()) {
         Ok(files) => Ok(files.iter().filter_map(guest).collect()),
         Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
@@ -235,6 +240,8 @@ mod tests {
             "keyboard: de\nregistered-tags: autoscale;Prod\ntag-style: case-sensitive=1\n";
         std::fs::write(layout.datacenter_config(), options).unwrap();
         let datacenter = Datacenter::read(&layout).unwrap();
+        let select = vm_autoscale_model::Settings::default().select;
+        assert_eq!(Datacenter::read_for(&layout, &select).unwrap(), datacenter);
         let member = |vm: u32, tags: &str| {
             let config = VmConfig::parse(&format!("tags: {tags}\n"));
             let member = datacenter.member(VmId::try_from(vm).unwrap(), &config);

@@ -97,6 +97,28 @@ fn pools_names_ranges_and_tags_select_and_exclude() {
 }
 
 #[test]
+fn the_excluding_tag_ends_the_limits_of_manage_only_if_it_is_registered() {
+    let node = Node::with([Vm::new(101).tags(""), Vm::new(102).tags("")]);
+    node.write_config(&format!("{QUICK}select: {{vms: [101-102]}}\n"));
+    let daemon = node.daemon();
+    eventually("both are managed", || managed(&daemon) == [101, 102]);
+    node.agent(["manage", "101", "--cpu", "1..2"]).succeeded();
+    for vm in ["101", "102"] {
+        node.qm(["set", vm, "--tags", "no-autoscale"]).succeeded();
+    }
+    eventually("only the VM with limits stays", || {
+        managed(&daemon) == [101]
+    });
+    let doctor = node.agent(["doctor", "101"]).stdout;
+    assert!(doctor.contains("no-autoscale has no effect"), "{doctor}");
+
+    node.write("etc/pve/datacenter.cfg", "registered-tags: no-autoscale\n");
+    eventually("it is excluded", || managed(&daemon).is_empty());
+    let refused = node.agent(["prepare", "101", "--yes"]);
+    assert!(refused.stderr.contains("it is excluded"), "{refused:?}");
+}
+
+#[test]
 fn only_registered_tags_opt_in_where_no_others_are_trusted() {
     let node = Node::with([Vm::new(101)]);
     node.write_config(QUICK);
