@@ -91,11 +91,19 @@ pub fn run(layout: Layout, options: Options) -> Result<Option<State>, DaemonErro
         .map_err(|e| DaemonError::Node(format!("cannot start: {e}")))?
 }
 
+/// The time after which the agent reports its start even without a first decision, because the guests of a booting node wait
+/// for that. With `Type=exec` they would not wait at all, but `systemctl start` would succeed with a faulty configuration.
+const READY_WITHIN: Duration = Duration::from_secs(3);
+
 async fn work(
     layout: Layout,
     options: Options,
     tick_runtime: Handle,
 ) -> Result<Option<State>, DaemonError> {
+    tokio::spawn(async {
+        tokio::time::sleep(READY_WITHIN).await;
+        notify_systemd("READY=1");
+    });
     // A dry run changes nothing, so it can run while the daemon runs.
     let _lock = if options.dry_run {
         None

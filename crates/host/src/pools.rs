@@ -26,7 +26,7 @@ macro_rules! pools {
 
 pools! {
     daemon {
-        /// Reads the stored data at the start, within a third of `TimeoutStartSec=` of the unit.
+        /// Reads the stored data at the start, within half of `WatchdogSec=` of the unit.
         STARTUP: 1, 30;
         /// Reads the name of the node at the start.
         NODE_NAME: 1, 10;

@@ -32,3 +32,10 @@ fn capabilities_that_qm_does_not_need_are_dropped() {
         assert!(dropped.contains(&format!("CAP_{name}").as_str()), "{name}");
     }
 }
+
+#[test]
+fn the_agent_stops_after_the_guests_and_they_do_not_depend_on_it() {
+    let before = Vec::from_iter(values("Before").flat_map(str::split_whitespace));
+    assert_eq!(before, ["pve-guests.service", "pve-ha-lrm.service"]);
+    assert_eq!(values("RequiredBy").count(), 0);
+}

@@ -1,5 +1,5 @@
 // Writes of the agent hang: those to its disk while the file DISK_HANGS exists, and those to its log while the file
-// LOG_HANGS exists. The first write of the memory limit LIMIT_FILE hangs while the file LIMIT_HANGS exists.
+// LOG_HANGS exists. The first write of LIMIT_FILE, such as a memory limit, hangs while the file LIMIT_HANGS exists.
 // A write that hangs appends a byte to that file. The test loads this library into the agent (LD_PRELOAD).
 
 #define _GNU_SOURCE
@@ -42,7 +42,7 @@ int open64(const char *path, int flags, ...) {
   va_end(rest);
   const char *flag = getenv("LIMIT_HANGS");
   struct stat status;
-  if (flag && (flags & O_WRONLY) && strstr(path, getenv("LIMIT_FILE")) && !stat(flag, &status) && !status.st_size) wait_for(flag);
+  if (flag && (flags & O_ACCMODE) && strstr(path, getenv("LIMIT_FILE")) && !stat(flag, &status) && !status.st_size) wait_for(flag);
   return REAL(open64)(path, flags, mode);
 }
 

@@ -1,7 +1,9 @@
 //! The tick waits for nothing: not for files of a process, not for /etc/pve, not for `qm`.
 
 use std::fs;
+use std::os::unix::net::UnixDatagram;
 use std::path::Path;
+use std::time::Duration;
 
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
@@ -43,6 +45,31 @@ fn decides_on(daemon: &Daemon) {
 
 pub(super) fn busy(vm: u32) -> Vm {
     Vm::new(vm).cores(4).vcpus(1).cpu(4.0)
+}
+
+#[test]
+fn the_guests_of_a_booting_node_do_not_wait_for_an_agent_that_hangs() {
+    let node = Node::with([busy(101)]);
+    node.write_config(QUICK);
+    let socket = node.path("notify");
+    let systemd = UnixDatagram::bind(&socket).unwrap();
+    systemd
+        .set_read_timeout(Some(Duration::from_secs(20)))
+        .unwrap();
+    node.write("lock-hangs", "");
+    let _daemon = node.daemon_where([
+        ("NOTIFY_SOCKET", socket),
+        ("LD_PRELOAD", library("hanging", node.root())),
+        ("LIMIT_HANGS", node.path("lock-hangs")),
+        ("LIMIT_FILE", "run/vm-autoscale/lock".into()),
+    ]);
+    let mut message = [0; 64];
+    let length = systemd.recv(&mut message).unwrap();
+    assert_eq!(
+        &message[..length],
+        b"READY=1",
+        "the watchdog is not notified"
+    );
 }
 
 #[test]
