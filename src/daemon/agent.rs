@@ -155,6 +155,7 @@ impl Agent {
             self.changes
                 .executor
                 .bring_online(&snapshot, &self.config.settings);
+            self.changes.executor.keep_hard_limits(&snapshot);
             self.changes.begin_all(&mut plan, &self.inputs.observer);
             self.follow_loans(&plan.loans);
             if snapshot.cluster.quorate.get() == Some(true) && snapshot.cluster.pause.is_none() {

@@ -1,11 +1,12 @@
 //! Containers: changes sizes with `pct set` and reads them back from the control group.
 //!
 //! If a container gets less memory than it needs, the kernel kills its processes, while `pct set` reports success. So a
-//! shrink sets the soft limit first: under it the kernel only frees the memory that it can reclaim. The hard limit
-//! follows. The agent watches the container after each of the two steps and reverts the shrink at the first sign of
-//! harm.
+//! shrink sets the soft limit first: under it the kernel only frees the memory that it can reclaim. `pct set`
+//! follows, and the [hard limit](hard_limit) stays at least at the configured size. The agent watches the container after
+//! each of the two steps and reverts the shrink at the first sign of harm.
 
 mod group;
+mod hard_limit;
 mod lowered;
 mod turns;
 
@@ -68,18 +69,26 @@ impl Lxc {
         Group::new(&self.layout, vm)
     }
 
-    /// Sets the memory with `pct`, and nothing else.
-    pub(super) async fn set_memory(&self, vm: VmId, size: Mib) -> CommandResult {
+    /// The configured memory of `vm`; zero if it is unknown, in which case `pct` is not started either.
+    pub(super) async fn configured(&self, vm: VmId) -> Mib {
+        let own = self.pct.owner_settings(vm).await.ok().flatten();
+        own.map_or(Mib::ZERO, |own| own.memory)
+    }
+
+    /// Sets the memory of a container with this `configured` size with `pct`.
+    pub(super) async fn set_memory(&self, vm: VmId, size: Mib, configured: Mib) -> CommandResult {
         let memory = [("memory", size.0.to_string())];
         // `pct` would change nothing, but could fail.
         if self.pct.has_options(vm, &memory).await == Ok(true) {
             return CommandResult::Returned;
         }
-        CommandResult::from_set(self.pct.set(vm, &memory).await)
+        let set = async { CommandResult::from_set(self.pct.set(vm, &memory).await) };
+        self.keeping_hard_limit(vm, (size, configured), Box::pin(set))
+            .await
     }
 
     /// Increases the memory: first in the kernel, at once, and then with `pct`, which needs a second to start.
-    async fn grow(&self, vm: VmId, to: Mib) -> CommandResult {
+    async fn grow(&self, vm: VmId, to: Mib, configured: Mib) -> CommandResult {
         let group = self.group(vm);
         if group.has_more_than(to).await {
             return CommandResult::NothingSet(OutcomeCause::Edited);
@@ -87,7 +96,7 @@ impl Lxc {
         if let Err(e) = group.raise_limits(to).await {
             tracing::debug!("CT {vm}: {e}; the agent falls back to `pct set`");
         }
-        self.set_memory(vm, to).await
+        self.set_memory(vm, to, configured).await
     }
 
     /// Makes one step towards the memory that the owner configured. Returns `None` if more steps must follow. The
@@ -100,14 +109,14 @@ impl Lxc {
         };
         let has = match self.group(vm).memory_limit().await {
             Ok(Some(has)) if has > to => has,
-            Ok(Some(_)) => return Some(self.grow(vm, to).await),
+            Ok(Some(_)) => return Some(self.grow(vm, to, to).await),
             Err(e) if !e.is_missing() => return Some(unreadable(&e)),
             // The container does not run, or runs without a limit.
-            _ => return Some(self.set_memory(vm, to).await),
+            _ => return Some(self.set_memory(vm, to, to).await),
         };
         let step = Mib::from_f64(has.as_f64() * SHRINK_SHARE).max(Mib(1));
         let next = has.saturating_sub(step).max(to);
-        let ran = self.shrink(vm, has, &[], next).await;
+        let ran = self.shrink(vm, has, &[], next, to).await;
         if ran != CommandResult::Returned || next == to {
             return Some(ran);
         }
@@ -127,10 +136,10 @@ impl Lxc {
         let group = self.group(vm);
         let has = match group.memory_limit().await {
             Ok(Some(has)) if has > to => has,
-            Ok(Some(_)) => return self.grow(vm, to).await,
+            Ok(Some(_)) => return self.grow(vm, to, to).await,
             // No shrink can be watched or reverted.
             Ok(None) => return CommandResult::NothingSet(NO_LIMIT.to_owned().into()),
-            Err(e) if e.is_missing() => return self.set_memory(vm, to).await,
+            Err(e) if e.is_missing() => return self.set_memory(vm, to, to).await,
             Err(e) => return unreadable(&e),
         };
         let filled = match group.memory().await {
@@ -139,11 +148,19 @@ impl Lxc {
         };
         let lower = |size: &Mib| Some(Mib((size.as_f64() * (1.0 - SHRINK_SHARE)) as u64));
         let steps = std::iter::successors(lower(&filled), lower).take_while(|size| *size > to);
-        self.shrink(vm, has, &Vec::from_iter(steps), to).await
+        self.shrink(vm, has, &Vec::from_iter(steps), to, to).await
     }
 
-    /// Shrinks the soft limit, by way of the sizes `through`, and then the hard limit. Reverts both at the first sign of harm.
-    async fn shrink(&self, vm: VmId, from: Mib, through: &[Mib], to: Mib) -> CommandResult {
+    /// Shrinks the soft limit, by way of the sizes `through`, and then runs `pct`. Reverts both at the first sign of harm.
+    /// `configured` is the configured size after the shrink.
+    async fn shrink(
+        &self,
+        vm: VmId,
+        from: Mib,
+        through: &[Mib],
+        to: Mib,
+        configured: Mib,
+    ) -> CommandResult {
         let group = self.group(vm);
         let had_soft_limit = match group.read(ContainerCgroup::has_soft_limit).await {
             Ok(had) => had,
@@ -158,19 +175,32 @@ impl Lxc {
             let path = self.layout.lowered_dir();
             return CommandResult::Failed(OutcomeCause::NoteNotWritten(path, e.to_string()));
         }
-        let restore = move |files: &ContainerCgroup| restore_soft_limit(files, had_soft_limit);
+        let restore =
+            move |files: &ContainerCgroup| restore_soft_limit(files, had_soft_limit, Some(from));
         let lowered = async {
+            let hard = group.hard_limit().await;
             for size in through.iter().chain([&to]) {
                 try_soft_limit(&group, *size, restore).await?;
             }
-            Ok(())
+            // An admin, or a return of memory, can have set another size while the soft limit was watched.
+            match group.memory_limit().await.map_err(|e| unreadable(&e))? {
+                _ if group.hard_limit().await != hard => {
+                    Err(CommandResult::NothingSet(OutcomeCause::Edited))
+                }
+                Some(size) if size == to => Ok(()),
+                _ => Err(CommandResult::NothingSet(OutcomeCause::Overtaken)),
+            }
         };
+        let configured = if had_soft_limit { configured } else { to };
         let ran = match lowered.await {
-            Ok(()) => self.set_watched(vm, &group, from, to).await,
+            Ok(()) => self.set_watched(vm, &group, (from, to), configured).await,
             Err(ran) => ran,
         };
-        // The soft limit is set to match the present hard limit, whether the shrink succeeded or not.
-        match group.raise(restore).await {
+        let restored = match ran {
+            CommandResult::Returned if had_soft_limit => Ok(()),
+            _ => group.raise(restore).await,
+        };
+        match restored {
             Ok(()) => {
                 let lxc = self.clone();
                 // A note that stays does no harm.
@@ -186,18 +216,19 @@ impl Lxc {
     }
 
     /// Sets the new size with `pct`, and restores the previous size if the new one harms the container.
-    async fn set_watched(&self, vm: VmId, group: &Group, from: Mib, to: Mib) -> CommandResult {
+    async fn set_watched(
+        &self,
+        vm: VmId,
+        group: &Group,
+        (from, to): (Mib, Mib),
+        configured: Mib,
+    ) -> CommandResult {
         let before = match group.memory().await {
             Ok(before) => before,
             Err(e) => return unreadable(&e),
         };
-        // An admin can have set another size while the soft limit was watched.
-        match group.memory_limit().await {
-            Ok(Some(limit)) if limit == from => {}
-            Ok(_) => return CommandResult::NothingSet(OutcomeCause::Edited),
-            Err(e) => return unreadable(&e),
-        }
-        let ran = self.set_memory(vm, to).await;
+        let hard = group.hard_limit().await;
+        let ran = self.set_memory(vm, to, configured).await;
         if ran != CommandResult::Returned {
             // A failed `pct` may already have changed the kernel's limit, which it sets before the configuration.
             let is_admins = matches!(group.memory_limit().await, Ok(Some(has)) if has != to);
@@ -207,13 +238,14 @@ impl Lxc {
             return ran;
         }
         // `pct` does not set the kernel's limit if the configuration already had this size.
-        let limits = |size| move |files: &ContainerCgroup| files.set_limits(size);
-        if group.has_limit(from).await
-            && let Err(e) = group.lower(limits(to), limits(from)).await
+        let limits = |size| move |files: &ContainerCgroup| files.set_hard_limit(size);
+        if let Some(hard) = hard.filter(|hard| *hard > to.max(configured))
+            && group.hard_limit().await == Some(hard)
+            && let Err(e) = group.lower(limits(to.max(configured)), limits(hard)).await
         {
             // A write that ends late is reverted by its thread, so the configuration must not keep the new size.
             let why = OutcomeCause::LimitNotSet(e.to_string());
-            return CommandResult::Failed(self.undo_shrink(vm, group, from, why).await);
+            return CommandResult::Failed(self.undo_shrink(vm, group, from, configured, why).await);
         }
         let why = match watch(group, &before, to).await {
             Ok(()) => return CommandResult::Returned,
@@ -221,7 +253,7 @@ impl Lxc {
             Err(CommandResult::Failed(e)) => OutcomeCause::NotWatched(Box::new(e)),
             Err(stopped) => return stopped,
         };
-        CommandResult::Undone(self.undo_shrink(vm, group, from, why).await)
+        CommandResult::Undone(self.undo_shrink(vm, group, from, configured, why).await)
     }
 
     /// Restores the previous memory, unless an admin gave more. Returns `why`, with the errors of the restoration.
@@ -230,9 +262,12 @@ impl Lxc {
         vm: VmId,
         group: &Group,
         from: Mib,
+        configured: Mib,
         why: OutcomeCause,
     ) -> OutcomeCause {
-        if group.has_more_than(from).await {
+        // Where Proxmox VE sets no soft limit, only the hard limit shows an admin's size.
+        if group.has_more_than(from).await || group.hard_limit().await > Some(from.max(configured))
+        {
             return why.followed_by(OutcomeCause::Edited);
         }
         // The kernel's limit is set first, because `pct` needs a second to start.
@@ -242,10 +277,13 @@ impl Lxc {
         };
         // Unlike a shrink, this never becomes outdated, so it is retried.
         let memory = [("memory", from.0.to_string())];
-        let set = self.pct.restore(vm, &memory).await;
+        let set = async { CommandResult::from_set(self.pct.restore(vm, &memory).await) };
+        let ran = self
+            .keeping_hard_limit(vm, (from, configured), Box::pin(set))
+            .await;
         if let CommandResult::Failed(e)
         | CommandResult::Declined(e)
-        | CommandResult::Interrupted(e) = CommandResult::from_set(set)
+        | CommandResult::Interrupted(e) = ran
         {
             result = result.followed_by(OutcomeCause::NotRestored {
                 vm,
@@ -369,12 +407,15 @@ impl Actuator for Lxc {
             // A shrink does not wait for its turn, because its decision would be outdated by then.
             (_, Amount::Memory(from), Amount::Memory(to)) if to < from => {
                 match self.turns.take_if_free(vm) {
-                    Ok(_turn) => self.shrink(vm, from, &[], to).await,
+                    Ok(_turn) => {
+                        self.shrink(vm, from, &[], to, self.configured(vm).await)
+                            .await
+                    }
                     Err(why) => CommandResult::NothingSet(why),
                 }
             }
             (_, _, Amount::Memory(to)) => match self.turns.wait(vm).await {
-                Ok(_turn) => self.grow(vm, to).await,
+                Ok(_turn) => self.grow(vm, to, self.configured(vm).await).await,
                 Err(why) => CommandResult::NothingSet(why),
             },
             (Lever::Cores, _, Amount::Cpu(to)) => {

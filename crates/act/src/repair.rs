@@ -409,7 +409,8 @@ impl Executor {
             if !config.is_ok_and(|config| is_outdated(config.memory)) {
                 continue;
             }
-            let set = slot.hold_during(self.lxc.set_memory(vm, size)).await;
+            let set = self.lxc.set_memory(vm, size, self.lxc.configured(vm).await);
+            let set = slot.hold_during(set).await;
             if set != CommandResult::Returned {
                 tracing::debug!("CT {vm}: pct did not store the new memory size: {set:?}");
             }

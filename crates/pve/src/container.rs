@@ -1,4 +1,4 @@
-//! Reads a container's control group, `lxc/<vmid>` (cgroup v2), and sets its soft memory limit.
+//! Reads a container's control group, `lxc/<vmid>` (cgroup v2), and sets its memory limits.
 //!
 //! Proxmox VE sets the limits on `lxc/<vmid>`. The container's processes are in the group `ns` below it, with all
 //! nested groups (pve-container: LXC.pm). The values of `lxc/<vmid>` include them all.
@@ -228,11 +228,23 @@ impl ContainerCgroup {
         Some(Mib(bytes.ok()?.div_ceil(MIB)))
     }
 
+    /// Reads the present size: the `memory` to which the soft limit belongs, and at most the hard limit. `None` means no
+    /// limit.
+    ///
+    /// # Errors
+    /// When a file cannot be read or parsed.
+    pub fn memory_limit(&self) -> Result<Option<Mib>, ReadError> {
+        let soft = self.limit("memory.high")?.and_then(size_of_soft_limit);
+        Ok(self
+            .hard_limit()?
+            .map(|hard| soft.unwrap_or(hard).min(hard)))
+    }
+
     /// Reads the hard limit (`memory.max`); `None` means no limit.
     ///
     /// # Errors
     /// When the file cannot be read or parsed.
-    pub fn memory_limit(&self) -> Result<Option<Mib>, ReadError> {
+    pub fn hard_limit(&self) -> Result<Option<Mib>, ReadError> {
         Ok(self.limit("memory.max")?.map(Mib::from_bytes))
     }
 
@@ -274,12 +286,22 @@ impl ContainerCgroup {
         self.write("memory.high", "max")
     }
 
-    /// Sets the hard limit, and the soft limit if there is one, to the values that belong to a `memory` of `limit`.
+    /// Sets the hard limit. The kernel kills processes if it cannot reclaim the memory above it.
+    ///
+    /// # Errors
+    /// When the kernel refuses the write, or the container has stopped.
+    pub fn set_hard_limit(&self, limit: Mib) -> io::Result<()> {
+        self.write("memory.max", &limit.bytes().to_string())
+    }
+
+    /// Sets the soft limit, if there is one, for a `memory` of `limit`, and the hard limit unless it is higher.
     ///
     /// # Errors
     /// When the kernel refuses the write, or the container has stopped.
     pub fn set_limits(&self, limit: Mib) -> io::Result<()> {
-        self.write("memory.max", &limit.bytes().to_string())?;
+        if self.hard_limit().ok().flatten() < Some(limit) {
+            self.set_hard_limit(limit)?;
+        }
         match self.has_soft_limit() {
             Ok(true) => self.set_soft_limit(limit),
             Ok(false) => Ok(()),
@@ -306,6 +328,14 @@ fn soft_limit(limit: Mib) -> u64 {
     } else {
         limit.0 * 1024 * 1016
     }
+}
+
+/// The inverse of [`soft_limit`]; `None` for another value, such as that of a raw line in the configuration.
+fn size_of_soft_limit(bytes: u64) -> Option<Mib> {
+    // The kernel rounds a limit down to whole pages.
+    const LARGEST_PAGE: u64 = 64 << 10;
+    let size = Mib(bytes.div_ceil(1024 * 1016)).min(Mib(bytes.div_ceil(MIB)) + SOFT_GAP_MOST);
+    (soft_limit(size).abs_diff(bytes) < LARGEST_PAGE).then_some(size)
 }
 
 /// Whether the node uses control groups of version 1, which have other files: Proxmox VE 7 and earlier, and nodes that
@@ -382,6 +412,19 @@ mod tests {
         }
         let (_dir, odd) = container(&[("cgroup.events", "x\n")]);
         assert!(odd.run_state().is_err());
+    }
+
+    #[test]
+    fn the_soft_limit_gives_the_size_below_a_higher_hard_limit() {
+        for size in (16..20_000).map(Mib) {
+            assert_eq!(size_of_soft_limit(soft_limit(size)), Some(size));
+        }
+        let (_dir, group) =
+            container(&[("memory.max", "4294967296"), ("memory.high", "2147483648")]);
+        assert_eq!(group.memory_limit().unwrap(), Some(Mib(4096)), "a raw line");
+        group.set_limits(Mib(1024)).unwrap();
+        assert_eq!(group.memory_limit().unwrap(), Some(Mib(1024)));
+        assert_eq!(group.hard_limit().unwrap(), Some(Mib(4096)));
     }
 
     #[test]

@@ -13,22 +13,22 @@ use support::container::Ct;
 use support::scenario::Curve;
 use support::{Daemon, Node, QUICK, eventually, history_says, library};
 
-/// A container whose hard limit was just lowered. The agent watches it for two seconds after `pct` has ended, so `pct`
+/// A container whose memory `pct` has just lowered. The agent watches it for two seconds after `pct` has ended, so `pct`
 /// ends late: a test on a busy machine needs longer.
-fn just_shrunk() -> (Node, Daemon) {
-    let node = Node::with_containers([Ct::new(200).set("memory", 4096).uses(0.2, 600.0)]);
+fn just_shrunk(ct: Ct) -> (Node, Daemon) {
+    let node = Node::with_containers([ct.set("memory", 4096).uses(0.2, 600.0)]);
     node.write_config(&memory("{min: 512MiB}"));
     node.faults("- {command: pct, args: --memory, at: end, do: delay, seconds: 5, times: 1}\n");
     let daemon = node.daemon();
-    eventually("the hard limit is lower", || {
-        node.ct(200).memory_mib < 4096.0
+    eventually("pct has set the size", || {
+        !node.fired().is_empty() && node.ct(200).memory_mib < 4096.0
     });
     (node, daemon)
 }
 
 #[test]
 fn a_program_killed_after_a_shrink_gets_its_memory_back_for_a_day() {
-    let (node, daemon) = just_shrunk();
+    let (node, daemon) = just_shrunk(Ct::new(200).without_soft_limit());
     node.load_ct(200, |load| load.memory_mib = Curve::Constant(3900.0));
     eventually("the shrink was undone", || {
         guest_state(&daemon, 200)["memory"]["outcome"] == "undone"
@@ -52,9 +52,23 @@ fn a_program_killed_after_a_shrink_gets_its_memory_back_for_a_day() {
 }
 
 #[test]
+fn a_program_within_the_configured_size_survives_before_pct_has_ended() {
+    let (node, daemon) = just_shrunk(Ct::new(200));
+    eventually("the hard limit is back", || {
+        node.truth_now().containers[&200].hard_mib == 4096.0
+    });
+    node.load_ct(200, |load| load.memory_mib = Curve::Constant(3900.0));
+    eventually("the shrink was undone", || {
+        guest_state(&daemon, 200)["memory"]["outcome"] == "undone"
+    });
+    let ct = &node.truth_now().containers[&200];
+    assert_eq!((ct.memory_mib, ct.oom_kills), (4096.0, 0));
+}
+
+#[test]
 fn a_container_that_cannot_be_watched_after_a_shrink_gets_its_memory_back() {
     const STAT: &str = "sys/fs/cgroup/lxc/200/memory.stat";
-    let (node, daemon) = just_shrunk();
+    let (node, daemon) = just_shrunk(Ct::new(200));
     let files = vec![STAT.into()];
     node.control(&Command::LeaveAlone { files });
     fs::write(node.path(STAT), "nonsense\n").unwrap();
@@ -83,7 +97,7 @@ fn write_limit_too_late(node: &Node, limit: &str, failure: &str) -> Daemon {
     let (before, whole) = (written(), fs::read(&limit).unwrap());
     fs::remove_file(flag).unwrap();
     eventually("the late write is made and reverted", || {
-        written() > before && fs::read(&limit).unwrap() == whole
+        written() > before && fs::read(&limit).unwrap().trim_ascii() == whole.trim_ascii()
     });
     daemon
 }
@@ -100,7 +114,8 @@ fn a_soft_limit_that_the_kernel_accepts_too_late_does_not_stay() {
 
 #[test]
 fn a_hard_limit_that_the_kernel_accepts_too_late_is_not_reported_as_applied() {
-    let node = Node::with_containers([Ct::new(200).set("memory", 4096).uses(0.2, 600.0)]);
+    let ct = Ct::new(200).without_soft_limit();
+    let node = Node::with_containers([ct.set("memory", 4096).uses(0.2, 600.0)]);
     // `pct` leaves the kernel's limit alone, as it does if the configuration already has the size.
     node.faults("- {command: pct, args: set 200 --memory, do: nothing}\n");
     let failure = "the container's memory limit cannot be set";
@@ -246,7 +261,7 @@ fn memory_that_an_admin_gives_during_a_shrink_stays() {
 
 #[test]
 fn an_undo_does_not_take_the_memory_that_an_admin_gave_after_the_shrink() {
-    let (node, daemon) = just_shrunk();
+    let (node, daemon) = just_shrunk(Ct::new(200));
     node.agent(["pause"]).succeeded();
     node.pct(["set", "200", "--memory", "8192"]).succeeded();
     node.load_ct(200, |load| load.memory_mib = Curve::Constant(6000.0));
@@ -277,7 +292,7 @@ fn a_pct_that_dies_after_lowering_the_kernels_limit_leaves_the_previous_limit() 
 
 /// A container whose harmful shrink was undone in the kernel only, because `pct` fails.
 fn undone_in_the_kernel() -> (Node, Daemon) {
-    let (node, daemon) = just_shrunk();
+    let (node, daemon) = just_shrunk(Ct::new(200));
     node.faults(
         "- {command: pct, args: --memory 4096, do: fail, text: 'no space left', code: 255}\n",
     );

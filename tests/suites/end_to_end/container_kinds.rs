@@ -77,7 +77,9 @@ fn files_on_zfs_need_no_memory_of_the_container() {
     let node = Node::with_containers([ct]);
     node.write_config(&memory("{min: 512MiB}"));
     let daemon = node.daemon();
-    eventually("memory is taken", || node.ct(200).memory_mib < 2048.0);
+    eventually("memory is taken", || {
+        !node.ct_conf(200).contains("memory: 2048\n")
+    });
     assert_eq!(node.ct(200).refaults, 0);
     daemon.stop();
 }
@@ -114,7 +116,9 @@ fn each_lever_moves_each_kind_of_container_in_both_directions() {
     let daemon = node.daemon();
     let least = 3072.0;
     eventually("memory is taken", || {
-        by_quota().all(|(id, _)| node.ct(id).memory_mib == least)
+        by_quota().all(|(id, _)| {
+            node.ct(id).memory_mib == least && node.ct_conf(id).contains("memory: 3072\n")
+        })
     });
     let load = |cpu: f64| {
         for (id, _) in by_quota().chain(by_cores()) {

@@ -190,13 +190,7 @@ fn a_container_gets_its_memory_back_during_a_backup() {
     daemon.says("→ 832 MiB");
     node.pct(["set", "200", "--lock", "backup"]).succeeded();
     node.load_ct(200, |load| load.memory_mib = Curve::Constant(800.0));
-    let limit = || {
-        node.read("sys/fs/cgroup/lxc/200/memory.max")
-            .trim()
-            .parse::<u64>()
-            .unwrap()
-            >> 20
-    };
+    let limit = || node.ct(200).memory_mib as u64;
     eventually("the container grows", || limit() > 880);
     assert_eq!(option(&node.ct_conf(200), "memory"), Some(832));
     node.pct(["unlock", "200"]).succeeded();

@@ -83,8 +83,9 @@ impl Stage {
         }
     }
 
+    /// The size to which the soft limit belongs, in MiB.
     fn limit(&mut self, ct: u32) -> u64 {
-        self.number(ct, "memory.max", "") >> 20
+        self.number(ct, "memory.high", "") / (1016 << 10)
     }
 
     fn oom_kills(&mut self, ct: u32) -> u64 {
@@ -222,6 +223,9 @@ fn a_full_tmpfs_stays_with_its_container(stage: &mut Stage) {
         pause(Duration::from_secs(1));
         assert!(stage.limit(201) > 400 + 500, "{}", stage.log());
     }
+    stage.eventually("the hard limit is the configured size", |s| {
+        s.number(201, "memory.max", "") == 1600 << 20
+    });
     assert_eq!(stage.oom_kills(201), 0, "{}", stage.log());
     end(stage, 201);
 }

@@ -179,9 +179,17 @@ impl Executor {
                 return Ok(());
             }
             let shares = takes_over(&config).then(|| ("shares", "0".to_owned()));
-            let size = (size_option(lever).name(), size.0.to_string());
-            let option = Vec::from_iter(shares.into_iter().chain([size]));
-            match CommandResult::from_set(setter.set(vm, &option).await) {
+            let option = (size_option(lever).name(), size.0.to_string());
+            let option = Vec::from_iter(shares.into_iter().chain([option]));
+            let ran = match lever.guest() {
+                GuestKind::Qemu => CommandResult::from_set(setter.set(vm, &option).await),
+                GuestKind::Lxc => {
+                    self.lxc
+                        .set_memory(vm, size, self.lxc.configured(vm).await)
+                        .await
+                }
+            };
+            match ran {
                 CommandResult::Returned if setter.has_options(vm, &option).await? => Ok(()),
                 CommandResult::Returned => Err(OutcomeCause::NoEffect(lever.guest())),
                 CommandResult::Declined(OutcomeCause::Overtaken) => Ok(()),

@@ -88,7 +88,19 @@ impl Group {
         self.read(ContainerCgroup::memory_limit).await
     }
 
-    /// Whether the hard limit is known to be `size`.
+    /// The hard limit, if it is known.
+    pub(super) async fn hard_limit(&self) -> Option<Mib> {
+        self.read(ContainerCgroup::hard_limit).await.ok().flatten()
+    }
+
+    /// Whether the container is known to have a soft limit.
+    pub(super) async fn has_soft_limit(&self) -> bool {
+        self.read(ContainerCgroup::has_soft_limit)
+            .await
+            .unwrap_or(false)
+    }
+
+    /// Whether the present size is known to be `size`.
     pub(crate) async fn has_limit(&self, size: Mib) -> bool {
         matches!(self.memory_limit().await, Ok(Some(limit)) if limit == size)
     }
@@ -101,7 +113,7 @@ impl Group {
         }
     }
 
-    /// Whether the hard limit is known to be above `size`, so that `pct set` with `size` would take memory.
+    /// Whether the present size is known to be above `size`, so that `pct set` with `size` would take memory.
     pub(super) async fn has_more_than(&self, size: Mib) -> bool {
         matches!(self.memory_limit().await, Ok(Some(limit)) if limit > size)
     }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Lxc;
 use vm_autoscale_host::file::read_start;
 use vm_autoscale_host::{WriteOptions, check_format, remove_stored, write_atomic};
-use vm_autoscale_model::{DecodeError, Format, Stored, UnknownFormat, VmId};
+use vm_autoscale_model::{DecodeError, Format, Mib, Stored, UnknownFormat, VmId};
 use vm_autoscale_pve::ContainerCgroup;
 
 /// The largest part of a note that is read, in bytes.
@@ -55,7 +55,7 @@ impl Lxc {
                     continue;
                 }
             };
-            if let Err(e) = restore_soft_limit(&self.group(vm).files, had_soft_limit) {
+            if let Err(e) = restore_soft_limit(&self.group(vm).files, had_soft_limit, None) {
                 tracing::warn!(
                     "CT {vm}: the agent cannot restore the soft memory limit after an interrupted shrink: {e}"
                 );
@@ -95,10 +95,18 @@ impl Lxc {
     }
 }
 
-/// Sets the soft limit to match the hard limit, or removes it if the container had none.
-pub(super) fn restore_soft_limit(group: &ContainerCgroup, had_soft_limit: bool) -> io::Result<()> {
-    match group.memory_limit() {
-        Ok(Some(limit)) if had_soft_limit => group.set_soft_limit(limit),
+/// Raises the soft limit to the size `from` before a shrink, or removes it if the container had none. The hard limit takes
+/// the place of an unknown size, and of a larger one, as after an edit by an admin.
+pub(super) fn restore_soft_limit(
+    group: &ContainerCgroup,
+    had_soft_limit: bool,
+    from: Option<Mib>,
+) -> io::Result<()> {
+    match group.hard_limit() {
+        Ok(Some(hard)) if had_soft_limit => {
+            let present = group.memory_limit().ok().flatten().unwrap_or_default();
+            group.set_soft_limit(from.unwrap_or(hard).min(hard).max(present))
+        }
         Ok(_) => group.lift_soft_limit(),
         // The container has stopped, and its limits no longer exist.
         Err(e) if e.is_missing() => Ok(()),

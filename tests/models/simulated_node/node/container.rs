@@ -352,12 +352,15 @@ impl Container {
 
     /// The real state.
     pub(crate) fn truth(&self) -> ContainerTruth {
+        let hard_mib = self.limits.hard.unwrap_or(0.0);
+        let size = |soft: f64| (soft * 1024.0 / 1016.0).min(soft + 128.0).round();
         ContainerTruth {
             cpus: self.cpus,
             cpu_limit: self.quota.limit,
             cpu_wanted: self.cpu_wanted,
             cpu_used: self.cpu_used,
-            memory_mib: self.limits.hard.unwrap_or(0.0),
+            memory_mib: self.limits.soft.map_or(hard_mib, size).min(hard_mib),
+            hard_mib,
             soft_mib: self.limits.soft,
             kept_mib: self.memory.kept(),
             cache_mib: self.memory.cache,

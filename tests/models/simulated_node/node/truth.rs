@@ -33,8 +33,10 @@ pub struct ContainerTruth {
     pub cpu_wanted: f64,
     /// The CPU usage, in cores.
     pub cpu_used: f64,
-    /// The hard memory limit, in MiB.
+    /// The size that limits the container, in MiB: the `memory` to which its soft limit belongs, and at most its hard limit.
     pub memory_mib: f64,
+    /// The hard memory limit, in MiB.
+    pub hard_mib: f64,
     /// The soft memory limit in MiB; `None` means no limit.
     pub soft_mib: Option<f64>,
     /// The memory that the kernel cannot drop, in MiB.

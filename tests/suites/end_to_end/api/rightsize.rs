@@ -201,7 +201,7 @@ fn a_container_changes_at_once_and_keeps_what_it_uses() {
         set["warnings"].to_string().contains("frees no memory"),
         "{set}"
     );
-    eventually("the limit is lower", || node.ct(200).memory_mib == 2560.0);
+    eventually("the limit is lower", || node.ct(200).hard_mib == 2560.0);
     assert_eq!((node.ct(200).oom_kills, node.ct(200).swapped_mib), (0, 0.0));
     let sets_memory = |words: &&Vec<String>| words.iter().any(|word| word == "--memory");
     assert_eq!(node.commands().iter().filter(sets_memory).count(), 1);

@@ -1,6 +1,7 @@
 //! Stories of a container's memory limit: growth, shrinks, and the soft limit that a shrink tries first.
 
 use super::*;
+use crate::support::command::Command;
 use crate::support::scenario::Curve;
 
 #[test]
@@ -36,7 +37,7 @@ fn memory_is_taken_in_small_steps_and_never_below_the_need_with_its_margin() {
     let node = Node::with_containers([Ct::new(200).set("memory", 4096).uses(0.2, 600.0)]);
     node.write_config(&memory("{min: 512MiB}"));
     let daemon = node.daemon();
-    eventually("two steps were taken", || node.ct(200).memory_mib < 3700.0);
+    eventually("two steps were taken", || node.ct(200).memory_mib < 3300.0);
     let sizes = node.commands().into_iter().filter_map(|argv| {
         let at = argv.iter().position(|word| word == "--memory")?;
         argv.get(at + 1)?.parse::<f64>().ok()
@@ -96,11 +97,79 @@ fn an_older_pve_without_a_soft_limit_gets_none() {
     let node = Node::with_containers([ct.without_soft_limit()]);
     node.write_config(&memory("{min: 512MiB}"));
     let daemon = node.daemon();
-    eventually("a step was taken", || node.ct(200).memory_mib < 4000.0);
+    eventually("a step was taken", || node.ct(200).hard_mib < 4000.0);
     eventually("there is no soft limit again", || {
         node.ct(200).soft_mib.is_none()
     });
     daemon.stop();
+}
+
+/// A container of 2 GiB that the agent is about to reduce to 1856 MiB, while `pct` has these `faults`.
+fn shrinking(faults: &str) -> (Node, Daemon) {
+    let node = Node::with_containers([Ct::new(200).uses(0.2, 100.0)]);
+    node.faults(faults);
+    node.write_config(&memory("{min: 1856MiB}").replace("hand_hold: 0s", "hand_hold: 1h"));
+    let daemon = node.daemon();
+    (node, daemon)
+}
+
+/// The size and the hard limit of the container.
+fn limits(node: &Node) -> (f64, f64) {
+    let ct = &node.truth_now().containers[&200];
+    (ct.memory_mib, ct.hard_mib)
+}
+
+/// Lets a program take nearly the configured size at once.
+fn rise(node: &Node) {
+    node.load_ct(200, |load| load.memory_mib = Curve::Constant(2000.0));
+    eventually("the program has its memory", || {
+        node.ct(200).kept_mib > 2000.0
+    });
+}
+
+#[test]
+fn a_reduced_container_is_throttled_and_not_killed_even_without_the_agent() {
+    let (node, daemon) = shrinking("");
+    daemon.says("applied");
+    daemon.stop();
+    rise(&node);
+    assert_eq!(limits(&node), (1856.0, 2048.0));
+    node.agent(["release", "200", "--offline"]).succeeded();
+    assert_eq!(limits(&node), (2048.0, 2048.0));
+    assert_eq!(node.ct(200).oom_kills, 0);
+}
+
+#[test]
+fn the_hard_limit_is_raised_after_a_start_and_not_after_an_edit() {
+    let (node, daemon) = shrinking("");
+    daemon.says("applied");
+    daemon.stop();
+    node.control(&Command::Stop { vm: 200 });
+    node.control(&Command::Start { vm: 200 });
+    eventually("it has started", || limits(&node) == (1856.0, 1856.0));
+    let daemon = node.daemon();
+    eventually("it is raised", || limits(&node) == (1856.0, 2048.0));
+    node.pct(["set", "200", "--memory", "1900"]).succeeded();
+    decides(&daemon, 3);
+    assert_eq!(limits(&node), (1900.0, 1900.0));
+}
+
+#[test]
+fn a_slow_pct_is_stopped_if_the_container_outgrows_its_size() {
+    let (node, daemon) =
+        shrinking("- {command: pct, args: --memory, do: delay, seconds: 8, times: 1}\n");
+    eventually("pct has started", || !node.fired().is_empty());
+    node.agent(["pause"]).succeeded();
+    rise(&node);
+    decides(&daemon, 9);
+    assert_eq!(limits(&node), (2048.0, 2048.0));
+    assert_eq!(node.ct(200).oom_kills, 0);
+    let sets_memory = |words: &&Vec<String>| words.iter().any(|word| word == "--memory");
+    assert_eq!(
+        node.commands().iter().filter(sets_memory).count(),
+        1,
+        "no undo was needed"
+    );
 }
 
 /// A node whose agent was killed while it tried a lower soft limit.
@@ -110,7 +179,7 @@ fn killed_in_a_shrink() -> Node {
     let daemon = node.daemon();
     eventually("the soft limit is lowered", || {
         let ct = node.ct(200);
-        ct.memory_mib == 4096.0 && ct.soft_mib.is_some_and(|soft| soft < 4000.0)
+        ct.hard_mib == 4096.0 && ct.soft_mib.is_some_and(|soft| soft < 4000.0)
     });
     daemon.crash();
     node
@@ -134,7 +203,7 @@ fn an_agent_killed_in_the_middle_of_a_shrink_leaves_no_limit_behind() {
     let daemon = node.daemon();
     eventually("the next one has put it back", || {
         let ct = node.ct(200);
-        ct.soft_mib == Some(ct.memory_mib * 1016.0 / 1024.0)
+        ct.soft_mib == Some(ct.hard_mib * 1016.0 / 1024.0)
     });
     daemon.stop();
 }

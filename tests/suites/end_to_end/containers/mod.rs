@@ -153,7 +153,9 @@ fn a_small_container_with_the_default_swap_shrinks_on_a_node_without_swap() {
     let node = Node::with_containers([ct.uses(0.2, 20.0)]);
     node.write_config(&format!("{QUICK}{GIVES_BACK}"));
     let daemon = node.daemon();
-    eventually("memory is taken", || node.ct(200).memory_mib < 1024.0);
+    eventually("memory is taken", || {
+        node.ct(200).memory_mib < 1024.0 && !node.ct_conf(200).contains("memory: 1088\n")
+    });
     assert_eq!(node.ct(200).oom_kills, 0);
     assert!(node.ct_conf(200).contains("swap: 512\n"));
     daemon.stop();
@@ -254,7 +256,7 @@ fn a_limit_that_was_raised_by_hand_is_not_lowered_for_an_hour() {
     );
     let daemon = node.daemon();
     eventually("the memory limit is lowered", || {
-        node.ct(200).memory_mib < 2048.0
+        !node.ct_conf(200).contains("memory: 2048\n")
     });
     node.pct(["set", "200", "--memory", "3000"]).succeeded();
     eventually("the hand is the reason", || {
