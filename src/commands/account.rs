@@ -159,6 +159,7 @@ mod tests {
         let account = |free| MemoryAccount {
             free: Size(free),
             vms: [(vm, Mib(2048))].into(),
+            ..MemoryAccount::default()
         };
         shared.publish(shared.begin_decision(), Ok(account(9000.0)));
         let decide = async {

@@ -224,8 +224,15 @@ impl NodeMemory {
     /// The account for commands. An error names the reading that is missing for it.
     pub(super) fn into_account(self) -> Result<MemoryAccount, Missing> {
         let free = self.unpromised();
-        let vms = self.sizes;
-        self.unknown.map_or(Ok(MemoryAccount { free, vms }), Err)
+        let (vms, unoccupied) = (self.sizes, self.after_starts);
+        self.unknown.map_or(
+            Ok(MemoryAccount {
+                free,
+                unoccupied,
+                vms,
+            }),
+            Err,
+        )
     }
 
     /// The memory that can go back to guests; negative if the node has none.

@@ -11,6 +11,9 @@ pub struct MemoryAccount {
     /// The memory above the reserve that is committed to no guest, no incoming migration and no `make-room`. It is
     /// negative on an overcommitted node.
     pub free: Size,
+    /// `free` plus the committed memory that running guests have not touched. It bounds the configured size of a container, which
+    /// commits nothing.
+    pub unoccupied: Size,
     /// The memory with which each running VM is counted.
     pub vms: BTreeMap<VmId, Mib>,
 }
@@ -18,8 +21,12 @@ pub struct MemoryAccount {
 impl MemoryAccount {
     /// The memory that the node lacks for `more`, if any.
     pub fn lacks(&self, more: Mib) -> Option<Mib> {
-        let lacks = (Size::from(more) - self.free).max(Size::ZERO).to_mib();
-        (lacks > Mib::ZERO).then_some(lacks)
+        missing(more, self.free)
+    }
+
+    /// The memory that the node lacks if the configured size of a container rises by `more`.
+    pub fn lacks_for_container(&self, more: Mib) -> Option<Mib> {
+        missing(more, self.unoccupied)
     }
 
     /// The memory that the node lacks if `vm` keeps `size` from now on. A VM that does not run takes none.
@@ -56,6 +63,11 @@ impl MemoryAccount {
     }
 }
 
+fn missing(wanted: Mib, left: Size) -> Option<Mib> {
+    let lacks = (Size::from(wanted) - left).max(Size::ZERO).to_mib();
+    (lacks > Mib::ZERO).then_some(lacks)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -70,6 +82,7 @@ mod tests {
         MemoryAccount {
             free: Size(free * 1024.0),
             vms: (101..).map(vm).zip(sizes).collect(),
+            ..MemoryAccount::default()
         }
     }
 

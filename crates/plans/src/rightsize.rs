@@ -251,6 +251,9 @@ fn lack_of_memory<F>(
         Ok(account) => {
             let lacks = match live_memory(change) {
                 Some(size) => account.lacks_for(inputs.guest.vm, size),
+                None if inputs.guest.config.kind() == GuestKind::Lxc => {
+                    account.lacks_for_container(more)
+                }
                 None => account.lacks(more),
             };
             lacks.map(|lacks| format!("the node lacks {lacks} for {to}"))

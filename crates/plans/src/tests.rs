@@ -71,10 +71,12 @@ impl Node {
         this
     }
 
-    /// The same node with this much `free` memory, in MiB. The account has the VM with the size in its file.
+    /// The same node with this much `free` memory, in MiB, and at least 2 GiB unoccupied.
+    /// The account has the VM with the size in its file.
     fn free(mut self, free: f64) -> Self {
         self.readings.memory = Some(Ok(MemoryAccount {
             free: Size(free),
+            unoccupied: Size(free.max(2048.0)),
             vms: [(vm(), self.guest().config.memory_given())].into(),
         }));
         self

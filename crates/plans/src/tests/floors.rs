@@ -63,6 +63,18 @@ fn a_container_is_cut_with_a_warning_and_not_below_its_peak() {
 }
 
 #[test]
+fn an_overcommitted_node_raises_a_container_into_unoccupied_memory_and_no_vm() {
+    let container = Node::with_container(CONTAINER, 8000).free(-4096.0);
+    assert!(container.rightsize(to_gib(10), true).0.memory.is_some());
+    let why = |node: &Node| node.rightsize(to_gib(11), true).0.left_out.remove(0).why;
+    assert_eq!(why(&container), "the node lacks 1 GiB for 11 GiB");
+    assert_eq!(
+        why(&Node::with(PLAIN).free(-4096.0)),
+        "the node lacks 7 GiB for 11 GiB"
+    );
+}
+
+#[test]
 fn an_undo_whose_record_has_another_identity_names_the_earlier_size() {
     let uuid = |digit| format!("uuid=aa7f66a9-4fd7-4a49-9c8e-00000000000{digit}");
     let node = Node::with(&format!("{PLAIN}smbios1: {}\n", uuid(1)));
