@@ -85,7 +85,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     let _log = args.offline.then(|| logging::to_journal(layout));
     let needs = match args.undo {
         true => None,
-        false => Some(report::make(&Default::default(), layout, &selected)?),
+        false => Some(report::assess(&Default::default(), layout, &selected)?),
     };
 
     let progress = Progress::new(selected.here.len(), "guest");

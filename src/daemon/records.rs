@@ -198,7 +198,9 @@ impl Records {
         }
         self.record_samples(snapshot, plan, settings, guests);
         if let Some(samples) = &mut self.samples {
-            self.sampler.tick(snapshot, settings, guests, samples);
+            let account = plan.account.as_ref().ok();
+            self.sampler
+                .tick(snapshot, settings, guests, samples, account);
         }
     }
 

@@ -161,9 +161,12 @@ pub struct ResourceNeed {
     /// The size that `rightsize` would set: `size`, if it is worth a change and the evidence suffices.
     #[serde(default)]
     pub advised: Option<f64>,
-    /// The reason why `advised` is null, unless the guest simply fits, is stopped or cannot be measured.
+    /// The reason why `advised` is null, unless the guest simply fits, is stopped, cannot be measured or is `left_out`.
     #[serde(default)]
     pub no_advice: Option<NoAdvice>,
+    /// The reason why `rightsize` would not set the recommended size now, as a sentence. `advised` is null then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub left_out: Option<String>,
     /// The peak with headroom, and no less than the signs and the minimum allow, even if a change to it is not worth while.
     #[serde(default)]
     pub least: Option<f64>,
@@ -282,7 +285,8 @@ impl NeedReport {
         self.guests.iter().filter(|g| g.verdict == verdict).count()
     }
 
-    fn sort_and_sum(&mut self) {
+    /// Orders the guests and computes the totals, after a change of `guests`.
+    pub fn sort_and_sum(&mut self) {
         self.guests.sort_by_key(|guest| {
             // The gain alone orders the guests that have too much.
             let urgency = match guest.verdict {

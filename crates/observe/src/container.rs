@@ -370,7 +370,7 @@ pub(super) fn container_power(layout: &Layout, vm: VmId, group: &ContainerCgroup
 }
 
 /// Reads the container `vm` with this `config` once, for commands. Blocks.
-pub(super) fn read_once(layout: &Layout, vm: VmId, config: &VmConfig) -> ContainerReadings {
+pub fn read_container(layout: &Layout, vm: VmId, config: &VmConfig) -> ContainerReadings {
     // The ranges of the levers depend on the container's control group and on the size of the node.
     let group = ContainerCgroup::new(layout, vm);
     let power = container_power(layout, vm, &group);

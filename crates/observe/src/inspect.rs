@@ -141,7 +141,7 @@ impl ContainerReadings {
     pub async fn read(layout: &Layout, vm: VmId, config: &VmConfig) -> Result<Self, String> {
         check_readable(vm, config)?;
         let config = config.clone();
-        let read = move |layout: &Layout| Ok(container::read_once(layout, vm, &config));
+        let read = move |layout: &Layout| Ok(container::read_container(layout, vm, &config));
         read_files(layout, vm, read).await
     }
 
@@ -429,7 +429,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (layout, vm) = (Layout::new(dir.path()), "200".parse().unwrap());
         let config = VmConfig::parse("arch: amd64\nrootfs: local:200/disk\n");
-        let need = || container::read_once(&layout, vm, &config).need;
+        let need = || container::read_container(&layout, vm, &config).need;
         assert_eq!(need(), Ok(None));
         let folder = layout.container_group(vm);
         std::fs::create_dir_all(&folder).unwrap();

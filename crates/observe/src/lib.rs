@@ -28,6 +28,7 @@ mod workers;
 
 pub use assemble::{DaemonInputs, Readings};
 pub use blocking_worker::BlockingWorker;
+pub use container::read_container;
 pub use inspect::{
     AUTO_BALLOONING, ContainerReadings, Inspection, VmReadings, inspect, inspect_for_owner,
     start_nodes,

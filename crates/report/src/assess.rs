@@ -11,7 +11,7 @@ use super::resize::Resize;
 use vm_autoscale_model::report::{GuestNeed, NextCommand, ResourceNeed, Sign, SizeVerdict};
 use vm_autoscale_model::{
     Candidate, Cores, GuestKind, Mib, Moment, NodeName, OwnerSettings, Power, Resource, Settings,
-    VmSettings,
+    VmId, VmSettings,
 };
 use vm_autoscale_observe::GuestReading;
 use vm_autoscale_pve::VmConfig;
@@ -278,6 +278,10 @@ fn shrinks_live(guest: &GuestNeed, config: &VmConfig) -> bool {
             && config.pinned_because().is_none())
 }
 
+pub(crate) fn rightsize_command(vm: VmId) -> String {
+    format!("vm-autoscale rightsize {vm}")
+}
+
 /// The commands that would change something, or tell more.
 fn next_commands(
     guest: &GuestNeed,
@@ -304,7 +308,7 @@ fn next_commands(
         offer(command, "Let the guest grow when it needs more");
     }
     if guest.cpu.advised.or(guest.memory.advised).is_some() {
-        offer(own("rightsize"), "Set the recommended size");
+        offer(rightsize_command(id), "Set the recommended size");
     }
     // Only a VM lends memory. The limit of a container holds none back.
     if is_vm

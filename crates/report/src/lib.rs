@@ -11,6 +11,7 @@ mod local;
 mod node;
 mod page;
 mod past;
+mod preview;
 mod resize;
 mod sampler;
 mod verdicts;
@@ -20,6 +21,7 @@ pub use csv::csv;
 pub use guest_agents::reads_guest_agent;
 pub use local::{one_guest, this_node};
 pub use page::page;
+pub use preview::preview_rightsize;
 pub use sampler::Sampler;
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use vm_autoscale_history::{Recorder, Sample};
 use vm_autoscale_host::Job;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::report::NeedReport;
-use vm_autoscale_model::{Mib, Moment, Power, Resource, Settings, Snapshot, VmId};
+use vm_autoscale_model::{MemoryAccount, Mib, Moment, Power, Resource, Settings, Snapshot, VmId};
 use vm_autoscale_observe::{GuestReading, LocalGuest, Observer, Survey};
 use vm_autoscale_pve::guest_agent::GuestAgents;
 
@@ -93,6 +93,7 @@ impl Sampler {
         settings: &Arc<Settings>,
         observer: &Observer,
         recorder: &mut Recorder,
+        account: Option<&MemoryAccount>,
     ) {
         let all_guests = settings.history.all_guests;
         if std::mem::replace(&mut self.all_guests, all_guests) != all_guests {
@@ -116,7 +117,14 @@ impl Sampler {
         let guests = observer.local_guests();
         let guests = guests.filter(|guest| all_guests || !is_unmanaged(guest));
         let others = observer.running_others().map(|(_, vm)| vm.id).collect();
-        (self.verdicts).tick(&self.layout, snapshot, guests.collect(), &others, recorder);
+        (self.verdicts).tick(
+            &self.layout,
+            snapshot,
+            guests.collect(),
+            &others,
+            recorder,
+            account,
+        );
 
         let slot = snapshot.at.as_millis() / SURVEY_EVERY_MS;
         let is_due = self

@@ -6,11 +6,12 @@ use std::time::{Duration, Instant};
 
 use super::local::from_readings;
 use super::past::Sources;
+use super::preview_rightsize;
 use vm_autoscale_history::Recorder;
 use vm_autoscale_host::Job;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::report::{GuestNeed, NeedReport, SignKind, SizeVerdict};
-use vm_autoscale_model::{Moment, Power, Resource, Settings, Snapshot, VmId};
+use vm_autoscale_model::{MemoryAccount, Moment, Power, Resource, Settings, Snapshot, VmId};
 use vm_autoscale_observe::{GuestReading, LocalGuest, Survey};
 use vm_autoscale_pve::VmConfig;
 
@@ -135,6 +136,7 @@ impl Verdicts {
         guests: Vec<LocalGuest>,
         others: &BTreeSet<VmId>,
         recorder: &Recorder,
+        account: Option<&MemoryAccount>,
     ) {
         let known = self.bases.len();
         let here = BTreeSet::from_iter(guests.iter().map(|guest| guest.id));
@@ -164,7 +166,13 @@ impl Verdicts {
             guests.retain(|guest| is_all || due.contains(&guest.id));
             let lasting = guests.iter().map(|it| (it.id, signs(it.id))).collect();
             let sources = Sources::new(layout.clone(), snapshot.node.clone(), snapshot.at, None);
-            self.start(sources.with_lasting(lasting), snapshot, guests, is_all);
+            self.start(
+                sources.with_lasting(lasting),
+                snapshot,
+                guests,
+                is_all,
+                account.cloned(),
+            );
         }
     }
 
@@ -189,6 +197,7 @@ impl Verdicts {
         snapshot: &Snapshot,
         guests: Vec<LocalGuest>,
         is_all: bool,
+        account: Option<MemoryAccount>,
     ) {
         let (mut readings, mut unread) = (Vec::new(), Vec::new());
         let ids = guests.iter().map(|guest| guest.id);
@@ -203,10 +212,11 @@ impl Verdicts {
         let settings = Arc::clone(&self.settings);
         self.assessing.start(async move {
             readings.extend(Survey::default().read(&sources.layout, unread).await);
-            (
-                from_readings(sources, settings, readings, &managed, 1, drop).await,
-                is_all,
-            )
+            let here = (sources.layout.clone(), sources.node.clone());
+            let mut report =
+                from_readings(sources, Arc::clone(&settings), readings, &managed, 1, drop).await;
+            preview_rightsize(&mut report, here, settings, |_, _, _| account).await;
+            (report, is_all)
         });
     }
 

@@ -253,6 +253,9 @@ pub fn sign(resource: Resource, sign: &Sign) -> String {
 
 /// The reason why no other size is advised; `None` if one is, or if the guest simply fits.
 pub fn no_advice(resource: Resource, need: &ResourceNeed) -> Option<String> {
+    if let Some(why) = &need.left_out {
+        return Some(format!("rightsize cannot set this size: {why}"));
+    }
     Some(match need.no_advice? {
         NoAdvice::TooEarly => format!(
             "provisional until {}: a smaller size needs a week of evidence",

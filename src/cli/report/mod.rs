@@ -14,12 +14,13 @@ use super::{
     CommandResult, Exit, Failure, agent, block_on, print, print_stderr, read_active_settings, show,
     table,
 };
+use crate::commands::account_without_daemon;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::report::{NeedReport, UnansweredNode};
 use vm_autoscale_model::{self as model, NodeName, Settings, VmId};
 use vm_autoscale_observe::LocalGuest;
 use vm_autoscale_pve::{Datacenter, Members, node_name, ssh};
-use vm_autoscale_report::{csv, page, reads_guest_agent, this_node, words};
+use vm_autoscale_report::{csv, page, preview_rightsize, reads_guest_agent, this_node, words};
 
 /// Show which guests are starved or oversized, and their recommended sizes
 ///
@@ -89,8 +90,22 @@ pub(super) fn of_this_node(layout: &Layout) -> Result<NeedReport, Failure> {
     make(&args, layout, &args.selection.resolve(layout)?)
 }
 
-/// The report about the selected guests. Other nodes are asked for theirs.
-pub(super) fn make(
+/// The report about the selected guests, without the advice that `rightsize` would not follow.
+fn make(args: &Args, layout: &Layout, selected: &Selected) -> Result<NeedReport, Failure> {
+    let mut report = assess(args, layout, selected)?;
+    let here = (layout.clone(), node_name(layout)?);
+    let settings = Arc::new(read_active_settings(layout).unwrap_or_default());
+    block_on(preview_rightsize(
+        &mut report,
+        here,
+        settings,
+        |layout, node, settings| account_without_daemon(layout, node, settings).ok(),
+    ))?;
+    Ok(report)
+}
+
+/// The verdicts and sizes of the selected guests. Other nodes are asked for theirs.
+pub(super) fn assess(
     args: &Args,
     layout: &Layout,
     selected: &Selected,

@@ -182,11 +182,13 @@ impl Verdict {
         if is_at_ceiling && matches!(self.lever, Some(Lever::Cores | Lever::Limit)) {
             return "the node has no more capacity".to_owned();
         }
-        if assessed.is_some_and(|guest| guest.resource(self.resource).cannot_grow) {
-            return format!(
-                "`vm-autoscale rightsize {}` shows a larger fixed size",
-                self.vm
-            );
+        let need = assessed.map(|guest| guest.resource(self.resource));
+        if let Some(need) = need.filter(|need| need.cannot_grow) {
+            let (command, shows) = match need.advised {
+                Some(_) => ("rightsize", "a larger fixed size"),
+                None => ("report", "why it gets no larger size now"),
+            };
+            return format!("`vm-autoscale {command} {}` shows {shows}", self.vm);
         }
         let assessed = assessed.filter(|guest| guest.resource(self.resource).grow_to.is_some());
         let command = assessed

@@ -25,7 +25,7 @@ pub enum NoAdvice {
     GainsNothing,
     /// `rightsize` has staged a size that would do.
     Staged,
-    /// The guest is starved, and the node has no room for a larger size.
+    /// The guest needs more, and the node lacks the capacity for a larger size.
     NoRoom,
     /// The guest is starved below its owner's size, which would do. Auto-ballooning or the agent holds it there.
     HeldBelow,

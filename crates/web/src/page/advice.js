@@ -16,7 +16,8 @@ export const days = (count) => (count < 1 ? 'less than a day' : counted(Math.rou
 
 /** The reason why the size that would do is not set, unless the guest simply fits. @param {Guest} guest @param {Resource} resource */
 export function noAdvice(guest, resource) {
-  const {no_advice: code, holds_from: from, size: enough} = guest[resource];
+  const {no_advice: code, holds_from: from, size: enough, left_out: why} = guest[resource];
+  if (why) return `${amount(UNITS[resource], enough)} cannot be set: ${why}`;
   if (code === 'too_early') return `${amount(UNITS[resource], enough)} is provisional${from ? ` until ${day(from)}` : ''}: a smaller size needs a week of evidence`;
   if (code === 'was_short') return `the peak would allow less ${NAMES[resource]}, but the guest was short of it`;
   if (code === 'no_room') return `the node has no room for more ${NAMES[resource]}`;
