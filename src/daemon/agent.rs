@@ -163,6 +163,7 @@ impl Agent {
                     self.warn_of_reduced(*vm, *size, "because it is no longer managed");
                 }
             }
+            self.changes.executor.keep_hard_limits(&snapshot);
             self.changes.begin_all(&mut plan, &self.inputs.observer);
             self.follow_reclaimed(&plan.reclaimed);
             if snapshot.cluster.quorate.get() == Some(true) && snapshot.cluster.pause.is_none() {

@@ -56,6 +56,8 @@ pub(super) struct NodeMemory {
     pub(super) untouched: Size,
     /// The memory that `make-room` holds.
     pub(super) requested: Size,
+    /// The same plus the memory that starting VMs have not touched yet.
+    starting: Size,
     /// See [`MemoryAccount::vms`].
     sizes: BTreeMap<VmId, Mib>,
     /// The reason why `untouched` is incomplete.
@@ -271,6 +273,7 @@ impl NodeMemory {
             overcommit: overcommit.min(counted + of_others - starting),
             untouched: counted + of_others,
             requested,
+            starting,
             sizes,
             unknown: others.err(),
             being_freed: managed.being_freed,
@@ -320,8 +323,15 @@ impl NodeMemory {
     /// The account for commands. An error names the reading that is missing for it.
     pub(super) fn into_account(self) -> Result<MemoryAccount, Missing> {
         let free = self.uncommitted();
-        let vms = self.sizes;
-        self.unknown.map_or(Ok(MemoryAccount { free, vms }), Err)
+        let (vms, unoccupied) = (self.sizes, self.available - self.starting);
+        self.unknown.map_or(
+            Ok(MemoryAccount {
+                free,
+                unoccupied,
+                vms,
+            }),
+            Err,
+        )
     }
 
     /// The memory for scale-ups above the configured size, if `owed` must stay free for other guests.

@@ -234,7 +234,15 @@ impl Executor {
                     [(size_option(lever).name(), size.0.to_string())]
                 }
             };
-            match CommandResult::from_set(setter.set(vm, &option).await) {
+            let ran = match (kind, update) {
+                (GuestKind::Lxc, FileUpdate::Size(_, size)) => {
+                    self.lxc
+                        .set_memory(vm, size, self.lxc.configured(vm).await)
+                        .await
+                }
+                _ => CommandResult::from_set(setter.set(vm, &option).await),
+            };
+            match ran {
                 CommandResult::Returned if setter.has_options(vm, &option).await? => Ok(()),
                 CommandResult::Returned => Err(OutcomeCause::NoEffect(kind)),
                 CommandResult::Declined(OutcomeCause::Overtaken) => Ok(()),
