@@ -1,7 +1,8 @@
-//! Measures how fast a VM gets its lent memory back, with the real daemon.
+//! Measures how fast memory is reclaimed and returned, with the real daemon.
 //!
 //! `cargo bench --workspace --bench loans` prints the time from the decision until the simulated QEMU has the higher target, with
-//! a `qm` of 1 s and of 17 s. `-- guest` finds the fastest rise that a real guest survives; it has the requirements of
+//! a `qm` of 1 s and of 17 s, and until 50 VMs have a lower one.
+//! `-- guest` finds the fastest rise that a real guest survives; it has the requirements of
 //! `tests/suites/real_guests`. Numbers after that word replace the rates that are tried.
 
 #![allow(
@@ -16,7 +17,7 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::EventKind;
 use vm_autoscale_record::events;
 use vm_autoscale_support::guest::{Serial, Turn, turn};
-use vm_autoscale_support::scenario::Curve;
+use vm_autoscale_support::scenario::{Curve, Scenario};
 use vm_autoscale_support::{Daemon, GIVES_BACK, Node, QUICK, Vm, eventually, pause};
 
 const OWN: u64 = 4096;
@@ -34,6 +35,8 @@ fn main() {
         let rates = Vec::from_iter(std::env::args().filter_map(|word| word.parse().ok()));
         return rises(if rates.is_empty() { &RATES } else { &rates });
     }
+    let (count, longest) = reclaim_delay();
+    println!("{count} VMs have a lower target {longest} ms after the decision");
     for qm_seconds in [1, 17] {
         let mut delays = delays(qm_seconds);
         delays.sort_unstable();
@@ -94,6 +97,33 @@ fn delays(qm_seconds: u32) -> Vec<i64> {
         has_target - decided.unwrap().as_millis()
     };
     vms.map(delay).collect()
+}
+
+/// The number of VMs that one decision reduces, and the milliseconds until the simulated node shows all their targets.
+fn reclaim_delay() -> (usize, i64) {
+    let shape = |it: &mut Scenario| (it.node.update_ms, it.node.memory_mib) = (20, 210 * 1024);
+    let node = Node::shaped(shape, (101..151).map(ordinary));
+    node.write_config("profiles: {default: {watch_first: 0s}}\n");
+    let _daemon = node.daemon();
+    pause(Duration::from_secs(20));
+    let _request = node.agent_process(["make-room", "60GiB"]);
+    let has_targets = loop {
+        let truth = node.truth();
+        if truth.vms.values().all(|vm| vm.balloon_target_mib < OWN) {
+            break i64::try_from(truth.at_ms).unwrap();
+        }
+        pause(Duration::from_millis(10));
+    };
+    let mut decided = Vec::new();
+    eventually("the changes are recorded", || {
+        let (events, _) = events::read(&Layout::new(node.root()).data_dir()).unwrap();
+        decided = Vec::from_iter(events.iter().filter_map(|event| match &event.kind {
+            EventKind::Changed(done) => Some((done.at - done.took).as_millis()),
+            _ => None,
+        }));
+        decided.len() >= 50
+    });
+    (decided.len(), has_targets - decided.iter().min().unwrap())
 }
 
 /// Prints the number of rises that a real guest survives at each rate, until it survives none.

@@ -52,6 +52,7 @@ pub(super) fn parties<'a>(proposals: &'a mut [&mut Proposal]) -> Vec<Party<'a>> 
 /// shrink yet waits for it. Returns the amount that the guests free, also if that takes further changes.
 pub(super) fn reclaim(parties: &mut [Party<'_>], amount: Size, cause: ReclaimCause) -> Size {
     parties.sort_by(|a, b| a.lacks().0.total_cmp(&b.lacks().0));
+    parties.sort_by_key(|guest| !guest.holds_extra());
     let mut freed = Size::ZERO;
     for guest in parties.iter_mut().filter(|guest| guest.fair < guest.has) {
         let lever = &guest.stake.lever;
@@ -98,6 +99,11 @@ impl Party<'_> {
     /// The amount by which the guest is below its fair size.
     pub(super) fn lacks(&self) -> Size {
         self.fair - self.has
+    }
+
+    /// Whether the guest can give something that it has above both its configured and its fair size. That goes first.
+    pub(super) fn holds_extra(&self) -> bool {
+        self.has >= self.fair.max(self.stake.configured) + self.stake.lever.least_step_down() * 2.0
     }
 
     /// Whether the guest gets nothing yet, because the agent has just reclaimed some.

@@ -89,9 +89,10 @@ pub(super) fn apply(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
     memory.hand_out(given);
 
     let lacks = kept + given - free;
+    let holds_extra = guests.iter().any(Party::holds_extra);
     let claimed: Size = guests
         .iter()
-        .filter(|it| is_far_below(it))
+        .filter(|it| is_far_below(it) || holds_extra && it.fair > it.has)
         .map(Party::lacks)
         .sum();
     let tolerated = match refused + memory.requested > Size::ZERO {

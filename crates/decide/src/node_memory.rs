@@ -68,7 +68,7 @@ pub(super) struct NodeMemory {
     /// that the configured sizes lack.
     pub(super) buffer: Size,
     usual_buffer: Size,
-    /// The memory for the last of the ARC and for pvestatd's target. No guest goes below its configured size for it.
+    /// The rest of the usual buffer, the last of the ARC, and pvestatd's target. No guest goes below its configured size for it.
     pub(super) set_aside: Size,
     /// The memory above its `balloon` that pvestatd would give each auto-ballooned VM without the agent. `None` unless
     /// such a VM did not opt in.
@@ -250,7 +250,7 @@ impl NodeMemory {
             _ if requested > Size::ZERO => (Size::ZERO, Size::ZERO),
             _ => (Size::ZERO, lacks.max(Size::ZERO)),
         };
-        let cause = match free < buffer {
+        let cause = match free < usual_buffer {
             _ if is_strained => ReclaimCause::Swapping,
             true if starting > Size::ZERO => ReclaimCause::Start,
             false if for_pvestatd > for_arc => ReclaimCause::AutoBallooning,
@@ -279,7 +279,7 @@ impl NodeMemory {
             being_freed: managed.being_freed,
             buffer,
             usual_buffer,
-            set_aside: for_arc.max(for_pvestatd),
+            set_aside: (usual_buffer + for_arc).max(for_pvestatd).max(buffer) - buffer,
             pvestatd_share: ballooned.map(|it| pvestatd_share(snapshot, it, above_target(it))),
             cause,
         })
@@ -337,7 +337,7 @@ impl NodeMemory {
     /// The memory for scale-ups above the configured size, if `owed` must stay free for other guests.
     pub(super) fn for_extra(&self, owed: Size) -> Size {
         let free = (self.free - self.of_others + self.overcommit).min(self.available);
-        let kept = self.usual_buffer.max(self.buffer) + self.set_aside + owed;
+        let kept = self.buffer + self.set_aside + owed;
         (free - kept).min(free).min(self.under_limits)
     }
 

@@ -118,7 +118,10 @@ impl Evaluation<'_> {
         let share = self
             .size_by_pvestatd(vm, floor.to_mib())
             .filter(|_| resource == Resource::Memory);
-        let share = share.map(|size| lever.stops.stop_at_most(size));
+        // pvestatd keeps its own balance among the VMs that it still moves.
+        let share = share
+            .filter(|_| !is_moved_by_proxmox(vm))
+            .map(|size| lever.stops.stop_at_most(size));
         // The share follows the node's usage, and a small rise of it is not worth a change.
         let size = wish.and_then(|(size, _)| match share.filter(|share| *share < size) {
             Some(share) => (share >= lever.allocation + worthwhile(resource)).then_some(share),

@@ -201,18 +201,16 @@ fn a_container_gets_its_memory_back_during_a_backup() {
 }
 
 #[test]
-fn a_pause_names_the_guests_below_their_size_and_warns_when_one_is_short() {
-    let (node, daemon) = reduced(ordinary());
+fn a_pause_names_the_guests_below_their_size_and_returns_memory_to_one_that_runs_out() {
+    let (node, _daemon) = reduced(ordinary());
     let paused = node.agent(["pause"]).succeeded().stdout;
     assert!(
         paused.contains("VM 101 (vm101) has 1.5 GiB of its 4 GiB"),
         "{paused}"
     );
-    node.set_load(101, |load| load.memory_mib = Curve::Constant(1000.0));
-    daemon.says("`vm-autoscale resume` ends the pause");
-    assert_eq!(node.vm(101).balloon_mib, 1536);
-    node.agent(["resume"]).succeeded();
-    eventually("the VM grows", || node.vm(101).balloon_mib > 1536);
+    assert!(paused.contains("One exception"), "{paused}");
+    rise(&node);
+    assert_eq!(in_file(&node), Some(1536));
 }
 
 #[test]

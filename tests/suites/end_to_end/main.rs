@@ -44,6 +44,7 @@ mod page;
 mod play;
 mod prometheus;
 mod random;
+mod reclaiming;
 mod report;
 mod server;
 mod sessions;

@@ -474,7 +474,7 @@ fn a_real_guest_gives_its_page_cache_before_another_one_starts() {
     let node = Node::shaped(shape, [vm(101), vm(102).tags("").stopped()]);
     let mut guest = Serial::connect(&node.path("run/qemu-server/101.serial0"));
     guest.run("sleep 100000 < /dev/vda & dd if=/dev/vda of=/dev/null bs=1M");
-    node.write_config("host: {reserve_memory: 512MiB}\nprofiles: {default: {watch_first: 0s}}\n");
+    node.write_config("host: {reserve_memory: 512MiB}\nprofiles: {default: {watch_first: 0s, cooldown: {down: 1s}}}\n");
     let daemon = node.daemon();
     eventually("the need is known", || need(&daemon).is_some());
     let occupied = || {
@@ -493,6 +493,11 @@ fn a_real_guest_gives_its_page_cache_before_another_one_starts() {
     node.qm(["start", "102"]).succeeded();
     let mut newcomer = Serial::connect(&node.path("run/qemu-server/102.serial0"));
     assert!(newcomer.meminfo("MemTotal") > 1900);
+    assert!(!node.conf(101).contains("balloon"));
+    node.qm(["stop", "102"]).succeeded();
+    eventually("the guest has its memory back", || {
+        guest.meminfo("MemTotal") > 1900
+    });
     assert_eq!((guest.oom_kills(), node.killed()), (0, vec![]));
     daemon.stop();
 }

@@ -13,7 +13,7 @@ fn grows(vm: &VmView, policy: PolicyKind) -> bool {
 
 #[test]
 fn a_guest_that_reports_killed_programs_grows_only_if_it_has_written_to_its_memory() {
-    let mut vm = vm(101);
+    let mut vm = above_its_owners_size(vm(101));
     // The true need: a quarter of its 4 GiB.
     vm.memory.need = memory_need(1065).map(|mut need| {
         (need.available, need.out_of_memory) = (Some(Mib(3000)), true);
@@ -40,7 +40,7 @@ fn a_guest_that_reports_killed_programs_grows_only_if_it_has_written_to_its_memo
 
 #[test]
 fn a_report_that_the_node_cannot_check_changes_nothing() {
-    let mut vm = vm(101);
+    let mut vm = above_its_owners_size(vm(101));
     vm.memory.need = memory_need(4000);
     vm.memory.touched = Reading::unknown("memory.stat is gone");
     assert!(!grows(&vm, PolicyKind::Adaptive));
@@ -70,11 +70,11 @@ fn a_need_that_the_node_cannot_confirm_prevents_a_shrink() {
 }
 
 #[test]
-fn a_migrated_guest_is_believed_while_it_has_less_than_its_owners_memory() {
+fn a_guest_is_believed_while_it_has_less_than_its_configured_memory() {
     let mut vm = vm(101);
     vm.memory.need = memory_need(4000);
     vm.memory.touched = Reading::known(Mib(870), NOW, Source::Cgroup);
-    for (resumed, owners, expected) in [(false, 16, false), (true, 16, true), (true, 4, false)] {
+    for (resumed, owners, expected) in [(false, 16, true), (true, 16, true), (true, 4, false)] {
         (vm.resumed, vm.owner_settings.memory) = (resumed, Mib::gib(owners));
         assert_eq!(
             grows(&vm, PolicyKind::Adaptive),

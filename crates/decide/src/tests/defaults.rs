@@ -40,6 +40,7 @@ fn nothing_is_taken_from_a_large_busy_vm() {
     let mut busy = configured(16, Mib::gib(64));
     busy.cpu.usage = cpu_usage(12.0);
     busy.memory.need = memory_need(40 * 1024);
+    busy.memory.resident = busy.memory.ceiling.clone();
     let mut story = by_its_tag_alone(busy);
     let changes = live(&mut story, 700);
     assert!(changes.is_empty(), "{changes:?}");

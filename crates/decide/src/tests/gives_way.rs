@@ -206,9 +206,12 @@ fn only_a_vm_that_may_be_shrunk_gives_way() {
         };
         assert_eq!(gives_way(just_changed), gives, "{hours} hours");
     }
-    assert!(!gives_way(
-        |_, story| story.vm(102).lock = Some("backup".into())
-    ));
+    for (lock, gives) in [("backup", true), ("migrate", false)] {
+        assert_eq!(
+            gives_way(|_, story| story.vm(102).lock = Some(lock.into())),
+            gives
+        );
+    }
 }
 
 #[test]

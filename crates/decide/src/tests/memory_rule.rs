@@ -59,23 +59,124 @@ fn set_priority(node: &mut Node, vm: u32, priority: u32) {
 }
 
 #[test]
-fn after_a_reboot_the_vms_get_only_memory_that_nobody_was_promised() {
+fn stopped_vms_keep_no_memory_from_one_that_starts() {
     let mut node = packed();
-    let before = total(&node);
     node.touched = vec![GIB; 4];
     for vm in 101..=104 {
         node.story.vm(vm).power = Power::Stopped;
     }
     node.run(6);
-    for vm in 101..=104 {
-        node.story.vm(vm).power = Power::Running;
-        set_uptime(&mut node, vm, 1);
-        node.run(1);
-        assert!(total(&node) <= before.max(16 * GIB), "{:?}", node.sizes());
-    }
-    node.room += 20 * GIB;
+    node.story.vm(101).power = Power::Running;
+    set_uptime(&mut node, 101, 70);
     assert_eq!(node.run(1)[0].reason, Reason::JustStarted);
-    assert_eq!(node.sizes(), [8192; 4]);
+    assert_eq!(node.sizes()[0], 8192);
+    for vm in 102..=104 {
+        node.story.vm(vm).power = Power::Running;
+    }
+    node.run(1);
+    assert!(total(&node) <= 16 * GIB, "{:?}", node.sizes());
+}
+
+#[test]
+fn memory_is_reclaimed_before_it_is_touched_unless_the_configured_sizes_fit() {
+    let mut node = just_fitting();
+    (node.touched, node.room) = (vec![GIB; 4], 32 * GIB);
+    node.story.snapshot.host.demand.arc = Mib::gib(2);
+    assert_eq!(node.run(10), []);
+    node.room = 24 * GIB;
+    assert_eq!(node.step().changes.len(), 4);
+    assert!(total(&node) <= 24 * GIB - BUFFER);
+}
+
+#[test]
+fn a_failed_reading_of_one_vm_reduces_no_other() {
+    let mut node = packed();
+    let memory = &mut node.story.vm(101).memory;
+    (memory.balloon.actual, memory.resident) =
+        (Reading::unknown("silent"), Reading::unknown("silent"));
+    assert_eq!(node.story.step().changes, []);
+    node.story.learned = Learned::default();
+    assert!((0..10).all(|_| node.story.step().changes.is_empty()));
+}
+
+#[test]
+fn memory_above_the_configured_size_goes_first_even_if_it_is_in_use() {
+    let mut node = Node::with(&[8, 8]);
+    node.story.profile().memory.max = Some(Mib::gib(16));
+    for need in [8000, 11_000] {
+        node.needs[0] = need;
+        node.run(2);
+    }
+    let grown = node.sizes()[0];
+    assert!(grown > 11_000);
+    let memory = Mib::gib(40);
+    node.story.snapshot.host.demand.requests = vec![RoomRequest { memory, vm: None }];
+    node.run(2);
+    assert!(node.sizes()[0] > 11_000, "a mere request ends no process");
+    node.story.snapshot.host.demand.requests.clear();
+    node.room = 16 * GIB;
+    node.run(10);
+    assert_eq!(node.sizes(), [8192, 8192]);
+}
+
+#[test]
+fn a_vm_with_deflate_on_oom_is_reduced_deeply_before_others_and_windows_last() {
+    let mut node = Node::with(&[8; 3]);
+    node.story.vm(101).memory.balloon.deflates_on_oom = true;
+    node.story.vm(103).memory.balloon.is_filled_at_boot = true;
+    node.room = 17 * GIB + BUFFER;
+    node.run(5);
+    let sizes = node.sizes();
+    assert!(
+        sizes[0] < 3200 && sizes[1] >= 6144 && sizes[2] == 8192,
+        "{sizes:?}"
+    );
+
+    let memory = Mib::gib(10);
+    node.story.snapshot.host.demand.requests = vec![RoomRequest { memory, vm: None }];
+    node.run(5);
+    assert!(node.sizes()[2] < 8192);
+    assert!(
+        node.step().room.unwrap().lacks > Mib::gib(2),
+        "its memory admits no start"
+    );
+}
+
+#[test]
+fn a_fast_rise_gets_memory_long_before_the_margin_also_in_a_pause() {
+    for (rise, is_paused, grows) in [
+        (100, false, false),
+        (1500, false, true),
+        (100, true, false),
+        (1500, true, true),
+    ] {
+        let mut node = packed();
+        node.story.snapshot.cluster.pause = is_paused.then(|| Pause::new("root", NOW, "", false));
+        node.needs[0] += rise;
+        let changes = node.step().changes;
+        assert_eq!(
+            changes.iter().any(Change::grows),
+            grows,
+            "{rise}, {is_paused}"
+        );
+        assert!(!is_paused || changes.iter().all(Change::grows));
+    }
+}
+
+#[test]
+fn the_safe_limit_follows_swap_deflate_on_oom_and_the_managed_vms() {
+    let mut node = packed();
+    let figure = |node: &mut Node| node.step().room.unwrap().overcommit.unwrap().to_string();
+    assert_eq!(
+        figure(&mut node),
+        "Overcommitted 1.72 times; safe up to 1.1"
+    );
+    node.story.snapshot.host.demand.swap = Mib::gib(16);
+    assert!(figure(&mut node).ends_with("up to 1.2"));
+    (101..=104).for_each(|vm| node.story.vm(vm).memory.balloon.deflates_on_oom = true);
+    assert!(figure(&mut node).ends_with("up to 1.3"));
+    node.story.profile().mode = Mode::Recommend;
+    assert!(figure(&mut node).ends_with("up to 1"));
 }
 
 #[test]
@@ -87,7 +188,12 @@ fn untouched_memory_makes_vms_give_way_only_during_a_start() {
     assert_eq!(cause(&node.run(1)), ReclaimCause::Start);
     assert!(total(&node).abs_diff(24 * GIB) < BUFFER / 4);
     node.story.snapshot.host.demand.starting = Mib::ZERO;
-    assert_eq!(node.run(120), [], "the memory is still promised");
+    node.run(10);
+    assert_eq!(
+        node.sizes(),
+        [8192; 4],
+        "the neighbour does not use its memory"
+    );
 }
 
 #[test]
@@ -122,11 +228,15 @@ fn the_shrink_of_a_vm_that_boots_does_not_free_its_untouched_memory_twice() {
 #[test]
 fn headroom_leaves_the_memory_that_another_vm_has_just_got() {
     let mut node = packed();
-    node.story.snapshot.cluster.quorate = Reading::known(false, NOW, Source::Proc);
+    node.story.snapshot.cluster.pause = Some(Pause::new("root", NOW, "", false));
     let before = node.sizes();
     node.touched.clone_from(&before);
     for (index, size) in before.iter().enumerate().take(3) {
-        node.needs[index] = size - 20;
+        for need in (1024..size - 800).step_by(100) {
+            node.needs[index] = need;
+            node.step();
+        }
+        node.needs[index] = size - 500;
         node.run(1);
         assert!(node.sizes()[index] >= node.needs[index] + 1024);
     }
@@ -140,9 +250,6 @@ fn below_the_reserve_a_vm_keeps_only_its_need() {
         node.needs[0] = need;
         node.run(1);
     }
-    node.room = 8 * GIB;
-    node.run(5);
-    assert_eq!(node.sizes(), [6912]);
     node.room = 5000;
     node.run(1);
     assert!(
@@ -154,16 +261,16 @@ fn below_the_reserve_a_vm_keeps_only_its_need() {
 
 #[test]
 fn a_balloon_that_still_moves_after_its_change_is_not_replaced_by_another() {
-    let mut node = just_fitting();
+    let mut node = packed();
     node.room -= BUFFER / 3;
     let changes = node.step().changes;
     assert_ne!(changes, []);
     for change in changes {
         let actual = &mut node.story.vm(change.vm.get()).memory.balloon.actual;
-        *actual = Reading::known(Mib::gib(8), NOW, Source::Qemu);
+        *actual = Reading::known(Mib::from_f64(change.from.value()), NOW, Source::Qemu);
     }
-    assert!((0..5).all(|_| node.step().changes.is_empty()));
-    assert_ne!(node.run(1), [], "it has not moved for half a minute");
+    assert!((0..2).all(|_| node.step().changes.is_empty()));
+    assert_ne!(node.run(1), [], "it has not moved for ten seconds");
 }
 
 #[test]
@@ -171,7 +278,10 @@ fn a_room_request_counts_as_a_start_until_its_vm_runs() {
     let mut node = just_fitting();
     let room = node.step().room.unwrap();
     assert_eq!(room.can_start, Mib(BUFFER + 10));
-    assert_eq!(room.can_start_after_giving_way, Mib(BUFFER + 10 + 24 * GIB));
+    assert_eq!(
+        room.can_start_after_giving_way,
+        room.overcommit.unwrap().left()
+    );
 
     let vm = Some(300.try_into().unwrap());
     let memory = Mib::gib(16);
@@ -209,9 +319,9 @@ fn a_watched_vm_gives_way_only_when_the_buffer_is_gone() {
     for watch in causes {
         let mut node = Node::with(&[8]);
         watch(&mut node);
-        node.room = 8 * GIB + BUFFER / 2;
-        assert_eq!(node.run(2), []);
         node.room = 8 * GIB;
+        assert_eq!(node.run(2), []);
+        node.room = 7 * GIB;
         assert_eq!(cause(&node.run(1)), ReclaimCause::Buffer);
     }
 }
@@ -266,7 +376,8 @@ fn a_cache_in_use_takes_idle_cache_of_the_same_priority_only() {
         node.story.vm(101).memory.cache_misses = Some(Mib(40));
         let changes = node.run(10);
         if grows {
-            assert_eq!(cause(&changes[..1]), ReclaimCause::FairShare);
+            let shrinks = Vec::from_iter(changes.into_iter().filter(|it| !it.grows()));
+            assert_eq!(cause(&shrinks[..1]), ReclaimCause::FairShare);
             assert_eq!(node.sizes()[0], 8192);
         } else {
             assert_eq!(changes, []);
@@ -279,23 +390,18 @@ fn a_cache_in_use_takes_idle_cache_of_the_same_priority_only() {
 }
 
 #[test]
-fn idle_cache_goes_before_the_last_of_the_arc_but_a_peak_does_not() {
-    for (need, gives_way) in [(1024, true), (7200, false)] {
-        let mut node = just_fitting();
-        for need in [need, 1024] {
-            node.needs = vec![need; 4];
-            node.run(20);
-        }
-        node.story.snapshot.host.demand.arc = Mib::gib(2);
-        let changes = node.run(10);
-        assert!(changes.is_empty() || cause(&changes) == ReclaimCause::Arc);
-        assert_eq!(!changes.is_empty(), gives_way);
-    }
+fn on_an_overcommitted_node_idle_cache_goes_before_the_last_of_the_arc() {
+    let mut node = packed();
+    let before = total(&node);
+    node.story.snapshot.host.demand.arc = Mib::gib(2);
+    assert_eq!(cause(&node.run(10)), ReclaimCause::Arc);
+    assert!((before - total(&node)).abs_diff(2 * GIB) < 256);
 }
 
 #[test]
-fn idle_cache_goes_before_pvestatd_shrinks_a_vm_that_did_not_opt_in() {
+fn only_an_auto_ballooned_vm_shrinks_for_one_that_did_not_opt_in() {
     let mut node = just_fitting();
+    node.story.vm(101).owner_settings.balloon = Some(Mib::gib(2));
     // pvestatd shrinks this one itself.
     let balloon = &mut node.story.vm(104).memory.balloon;
     (balloon.configured, balloon.shares) = (Some(Mib::gib(2)), None);
@@ -305,9 +411,8 @@ fn idle_cache_goes_before_pvestatd_shrinks_a_vm_that_did_not_opt_in() {
         above_minimum: Mib::gib(1),
     });
     assert_eq!(cause(&node.run(10)), ReclaimCause::AutoBallooning);
-    let available = node.story.snapshot.host.memory_available.get().unwrap();
-    assert!((13 * GIB..15 * GIB).contains(&available.0), "{available}");
-    assert_eq!(node.sizes()[3], 8192);
+    assert!(node.sizes()[0] < 4096);
+    assert_eq!(node.sizes()[1..], [8192; 3]);
     assert_eq!(node.run(120), []);
 }
 
@@ -391,7 +496,7 @@ fn a_vm_does_not_give_way_for_its_own_claim() {
         (13, 6795, u64::MAX, Role::MissesCache),
         (2, 862, u64::MAX, Role::Plain),
     ]);
-    assert!(shrinks_without_regrowth(node, 18_382, 1009) > 0);
+    assert!(shrinks_without_regrowth(node, 15_382, 1009) > 0);
 }
 
 #[test]
@@ -402,7 +507,7 @@ fn a_vm_does_not_claim_what_it_has_given_for_the_arc() {
         (2, 234, u64::MAX, Role::Plain),
         (3, 1457, 1896, Role::Plain),
     ]);
-    assert!(shrinks_without_regrowth(node, 18_588, 1462) > 0);
+    assert!(shrinks_without_regrowth(node, 15_588, 1462) > 0);
 }
 
 #[test]
@@ -411,7 +516,7 @@ fn a_higher_priority_does_not_give_the_part_of_a_vm_that_is_between_two_steps() 
         (8, 1967, u64::MAX, Role::HighPriority),
         (5, 2407, u64::MAX, Role::Plain),
     ]);
-    (node.room, node.story.snapshot.host.demand.arc) = (14_590, Mib(951));
+    (node.room, node.story.snapshot.host.demand.arc) = (11_590, Mib(951));
     node.run(30);
-    assert_eq!(node.sizes(), [8064, 2944]);
+    assert_eq!(node.sizes(), [7552, 2944]);
 }

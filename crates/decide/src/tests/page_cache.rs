@@ -1,6 +1,6 @@
 //! Tests of guests that depend on their page cache.
 
-use super::room::{LOW, above_reserve, holding};
+use super::room::{above_reserve, holding};
 use super::when_needed::BUFFER;
 use super::*;
 use vm_autoscale_model::PolicyKind;
@@ -118,19 +118,20 @@ fn a_node_below_its_reserve_keeps_no_cache() {
     assert_eq!(sizes(&mut story, 240), NO_CHANGE);
     story.snapshot.host.memory_available =
         Reading::known(Mib::gib(1), story.snapshot.at, Source::Proc);
-    assert_eq!(sizes(&mut story, 1).first(), Some(&6144.0));
+    assert_eq!(sizes(&mut story, 1).first(), Some(&6784.0));
 }
 
 #[test]
 fn a_cache_that_has_just_grown_gives_way_on_a_full_node() {
-    let mut story = with_spare([reading(101, 6)], 100);
+    let mut story = Story::with_vms([reading(101, 6)]);
+    above_reserve(&mut story, 400);
     story.profile().cooldown.down = Duration::from_secs(300);
     assert_eq!(sizes(&mut story, 240), NO_CHANGE);
     above_reserve(&mut story, 5000);
     assert_eq!(sizes(&mut story, 1), [8192.0]);
 
     story.vm(101).memory.resident = Reading::known(Mib::gib(8), story.snapshot.at, Source::Cgroup);
-    above_reserve(&mut story, LOW);
+    story.snapshot.host.memory_available = Reading::known(Mib::gib(1), NOW, Source::Proc);
     story.snapshot = later(story.snapshot, TICK);
     let reason = story.reason(101, Resource::Memory);
     assert!(matches!(reason, Reason::GivesWay { .. }), "{reason:?}");

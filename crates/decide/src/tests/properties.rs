@@ -249,7 +249,8 @@ fn no_plan_leaves_the_limits_or_the_budget() {
                             let gives_way = matches!(change.reason, Reason::GivesWay { .. });
                             prop_assert!(!rests || gives_way || to.as_f64() >= owners, "{change:?}");
                             let need = vm.memory.need.value().unwrap().need;
-                            prop_assert!(to >= need + memory_margin(need), "{change:?}");
+                            let is_above_configured = gives_way && to.as_f64() >= owners;
+                            prop_assert!(is_above_configured || to >= need + memory_margin(need), "{change:?}");
                             prop_assert!(to >= limits.memory_min || to >= vm.memory.configured);
                         }
                     }

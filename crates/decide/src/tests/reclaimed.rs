@@ -256,7 +256,10 @@ fn the_reclaim_of_a_balloon_step_is_no_shortage() {
             pressure: true,
             ..need
         });
-        wait(&mut story, seconds_later);
+        for _ in 0..seconds_later {
+            story.tick();
+            wait(&mut story, 1);
+        }
         assert_eq!(repaid(&mut story).is_some(), is_short, "{seconds_later}");
     }
 }

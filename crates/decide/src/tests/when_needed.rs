@@ -182,7 +182,8 @@ fn a_higher_priority_gives_last_and_gets_back_first() {
     assert!(node.sizes()[0] < 8192);
     node.room = 11 * 1024 + BUFFER + 10;
     node.run(10);
-    assert_eq!(node.sizes(), [8192, 3072]);
+    // The configured sizes lack so little now that the buffer is smaller.
+    assert_eq!(node.sizes(), [8192, 3840]);
 }
 
 #[test]
@@ -192,14 +193,12 @@ fn a_vm_keeps_its_peak_until_the_buffer_is_gone() {
         node.needs[0] = need;
         node.run(20);
     }
-    for room in [9000, 7800] {
-        node.room = room;
-        node.run(10);
-    }
-    assert_eq!(node.sizes(), [6912]);
-    node.room = 6912;
+    node.room = 7168;
     node.run(10);
-    assert_eq!(node.sizes(), [5568]);
+    assert_eq!(node.sizes(), [6912]);
+    node.room = 6144;
+    node.run(10);
+    assert_eq!(node.sizes(), [5440]);
     assert_eq!(node.run(60), []);
 }
 

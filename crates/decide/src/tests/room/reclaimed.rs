@@ -6,13 +6,13 @@ use vm_autoscale_model::{Capabilities, Change, ContainerView, RunningChange};
 
 /// VM 102 has 16 GiB, occupies `resident` of them and has needed little for eleven minutes. Now the buffer is low.
 fn calm_on_a_full_node(resident: Mib) -> Story {
-    let mut calm = holding(102, Mib::gib(16), 1000);
-    calm.memory.resident = Reading::known(resident, NOW, Source::Cgroup);
+    let calm = holding(102, Mib::gib(16), 1000);
     let mut story = nearly_full([calm], Mib::ZERO);
     let own = story.profile();
     own.cooldown.down = Duration::from_secs(300);
     assert_eq!(given_way(&mut story, 660), []);
     above_reserve(&mut story, LOW);
+    story.vm(102).memory.resident = Reading::known(resident, story.snapshot.at, Source::Cgroup);
     story
 }
 
@@ -25,54 +25,15 @@ fn given_way(story: &mut Story, seconds: u64) -> Vec<Change> {
 }
 
 #[test]
-fn a_vm_gives_way_in_quick_steps_if_one_step_frees_too_little() {
-    let mut story = calm_on_a_full_node(Mib::gib(9));
-    let steps = given_way(&mut story, 25);
-    assert_eq!(steps.len(), 2, "{steps:?}");
-    let says_need =
-        matches!(steps[0].reason, Reason::GivesWay { enough, .. } if enough.value() <= 4096.0);
-    assert!(says_need, "{steps:?}");
-}
-
-#[test]
-fn only_occupied_memory_is_taken() {
-    for (resident, gives_way) in [(Mib::gib(1), false), (Mib::gib(16), true)] {
-        let mut story = calm_on_a_full_node(resident);
-        assert_eq!(
-            !given_way(&mut story, 30).is_empty(),
-            gives_way,
-            "{resident}"
+fn memory_that_a_vm_has_not_touched_counts_and_goes_in_one_change() {
+    for (resident, to) in [(16, 15_232), (8, 7040)] {
+        let mut story = calm_on_a_full_node(Mib::gib(resident));
+        let steps = given_way(&mut story, 5);
+        assert_eq!(steps[0].to, Amount::Memory(Mib(to)));
+        assert!(
+            matches!(steps[0].reason, Reason::GivesWay { enough, .. } if enough.value() <= 4096.0),
+            "{steps:?}"
         );
-    }
-}
-
-#[test]
-fn a_vm_gives_up_unoccupied_memory_in_full_steps_on_its_way_to_occupied_memory() {
-    let mut story = calm_on_a_full_node(Mib::gib(8));
-    let steps = given_way(&mut story, 60);
-    let frees_room = |step: &Change| step.to.value() < 8192.0;
-    assert_eq!(steps.iter().position(frees_room), Some(2), "{steps:?}");
-}
-
-#[test]
-fn memory_that_a_guest_has_never_touched_goes_in_one_step() {
-    let mut story = calm_on_a_full_node(Mib::gib(8));
-    story.vm(102).memory.touched = Reading::known(Mib::gib(8), NOW, Source::Cgroup);
-    assert_eq!(given_way(&mut story, 5)[0].to, Amount::Memory(Mib::gib(8)));
-}
-
-#[test]
-fn of_two_vms_with_unoccupied_memory_only_one_begins_to_give_way() {
-    let mut story = calm_on_a_full_node(Mib::gib(8));
-    let twin = VmView {
-        id: vm(103).id,
-        ..story.vm(102).clone()
-    };
-    story.snapshot.vms.insert(twin.id, twin);
-    for (free, seconds, changes) in [(4000, 660, 0), (LOW, 5, 1)] {
-        above_reserve(&mut story, free);
-        story.snapshot = later(story.snapshot, TICK);
-        assert_eq!(given_way(&mut story, seconds).len(), changes);
     }
 }
 

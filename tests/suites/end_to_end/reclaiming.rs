@@ -1,0 +1,133 @@
+//! Reclaiming for the node needs only QEMU's monitor, and leaves the configuration alone.
+
+use crate::support;
+
+use support::command::Command;
+use support::scenario::{OtherSpec, Scenario};
+use support::{GIVES_BACK, Node, QUICK, Vm, eventually};
+
+const SIZE: u64 = 4096;
+
+/// A VM as Proxmox VE creates it.
+fn ordinary(id: u32) -> Vm {
+    let vm = Vm::new(id).without_hotplug().without("balloon");
+    vm.cores(1).memory(SIZE).uses_memory(300.0)
+}
+
+/// A node in a cluster that has 6 GiB for `vms`.
+fn node(vms: impl IntoIterator<Item = Vm>) -> Node {
+    let shape = |scenario: &mut Scenario| {
+        (scenario.node.memory_mib, scenario.node.base_memory_mib) = (10 * 1024, 2048);
+        scenario.node.cluster = Some("lab".to_owned());
+        (scenario.others).insert("pve2".to_owned(), OtherSpec::default());
+    };
+    let node = Node::shaped(shape, vms);
+    node.write_config("profiles: {default: {watch_first: 0s, cooldown: {down: 1s}}}\n");
+    node
+}
+
+fn sizes_fit(node: &Node) -> bool {
+    node.vm(101).balloon_mib + node.vm(102).balloon_mib <= 5400
+}
+
+#[test]
+fn memory_is_reclaimed_under_a_lock_and_without_quorum_and_a_restarted_agent_returns_it() {
+    let node = node([ordinary(101), ordinary(102)]);
+    node.qm(["set", "101", "--lock", "backup"]).succeeded();
+    node.qm(["set", "102", "--memory", "2048"]).succeeded();
+    node.control(&Command::Quorum { quorate: false });
+    let files = || [101, 102].map(|vm| node.conf(vm));
+    let (before, daemon) = (files(), node.daemon());
+    eventually("the sizes fit", || sizes_fit(&node));
+    assert!([101, 102].iter().all(|vm| node.vm(*vm).balloon_mib < SIZE));
+    node.control(&Command::Quorum { quorate: true });
+    daemon.eventually("the quorum is back", |state| state["quorate"] == true);
+    for command in ["status", "report", "doctor"] {
+        let text = node.agent([command]).stdout;
+        assert!(
+            text.contains("Overcommitted 1.3") && text.contains("safe up to 1.1"),
+            "{text}"
+        );
+    }
+    assert_eq!(files(), before);
+
+    daemon.crash();
+    node.qm(["stop", "102"]).succeeded();
+    let _daemon = node.daemon();
+    eventually("the VM has its size", || node.vm(101).balloon_mib == SIZE);
+    assert_eq!(node.conf(101), before[0]);
+}
+
+#[test]
+fn an_auto_ballooned_vm_gets_only_shares() {
+    let node = node([ordinary(101).balloon(SIZE), ordinary(102)]);
+    let _daemon = node.daemon();
+    eventually("pvestatd skips the VM", || {
+        node.conf(101).contains("shares: 0\n") && sizes_fit(&node)
+    });
+    assert!(node.conf(101).contains("balloon: 4096\n"));
+    assert_eq!(node.conf(102), ordinary(102).config());
+}
+
+#[test]
+fn a_stopping_agent_returns_what_fits_and_release_empties_a_balloon_that_is_left() {
+    let node = node([ordinary(101), ordinary(102)]);
+    let daemon = node.daemon();
+    daemon.eventually("both VMs rest", |state| {
+        (0..2).all(|vm| state["vms"][vm]["memory"]["reason"]["code"] == "lends")
+    });
+    eventually("the sizes fit", || sizes_fit(&node));
+    support::pause(std::time::Duration::from_secs(3));
+    daemon.signal(nix::sys::signal::Signal::SIGTERM);
+    daemon.says("VM 101 (vm101) has less than its configured 4 GiB");
+    daemon.stop();
+    let sum = node.vm(101).balloon_target_mib + node.vm(102).balloon_target_mib;
+    assert!((5800..=6144).contains(&sum), "{sum}");
+
+    node.set_conf(101, "tags", None);
+    node.qm(["stop", "102"]).succeeded();
+    let doctor = node.agent(["doctor"]).stdout;
+    assert!(doctor.contains("its balloon leaves it"), "{doctor}");
+    node.agent(["release", "101"]).succeeded();
+    eventually("the VM has its size", || node.vm(101).balloon_mib == SIZE);
+}
+
+#[test]
+fn the_backup_of_a_stopped_vm_is_no_start() {
+    let node = node([
+        ordinary(101),
+        ordinary(102).stopped(),
+        ordinary(103).tags("").stopped(),
+    ]);
+    let _daemon = node.daemon();
+    node.begin_backup(102);
+    node.begin_backup(103);
+    support::pause(std::time::Duration::from_secs(12));
+    assert_eq!(node.vm(101).balloon_target_mib, SIZE);
+    node.end_backup(103);
+    node.qm(["start", "103"]).succeeded();
+    eventually("a start counts", || node.vm(101).balloon_mib < SIZE);
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn a_file_that_an_earlier_version_has_reduced_is_restored_while_the_vm_stays_reduced() {
+    let node = node([ordinary(101), ordinary(102).stopped()]);
+    let config = node.read("etc/vm-autoscale/config.yaml");
+    node.write_config(&format!(
+        "{QUICK}{GIVES_BACK}    memory: {{min: 2560MiB, low: 40%}}\n"
+    ));
+    let daemon = node.daemon();
+    daemon.says("→ 2.5 GiB");
+    assert!(daemon.stop().success());
+    assert!(node.conf(101).contains("balloon: 2560\n"));
+
+    node.qm(["start", "102"]).succeeded();
+    node.write_config(&config);
+    let daemon = node.daemon();
+    eventually("the file is as configured", || {
+        assert!(node.vm(101).balloon_target_mib < SIZE);
+        node.conf(101) == ordinary(101).config()
+    });
+    assert!(!daemon.log().contains("by hand"), "{}", daemon.log());
+}
