@@ -136,7 +136,13 @@ pub(super) fn from_other_nodes(
     }
     let words = Vec::from_iter(words.iter().map(String::as_str));
     let nodes = Vec::from_iter(members.nodes);
-    let asked = ssh::ask_nodes_within::<Vec<Value>>(layout, nodes, &words, OTHERS_WITHIN);
+    let asked = ssh::ask_nodes_within::<Vec<Value>>(
+        layout,
+        nodes,
+        &words,
+        OTHERS_WITHIN,
+        super::print_stderr,
+    );
     // A node on which no agent has ever run has no events.
     let can_have_events = |node: &NodeName| {
         let report = layout.pve().join(report_path(node));

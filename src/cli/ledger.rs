@@ -172,6 +172,7 @@ fn add_other_nodes(ledger: &mut Ledger, vm: Option<VmId>, layout: &Layout) -> Re
         layout,
         nodes.into_iter().collect(),
         &words,
+        super::print_stderr,
     ))? {
         ledger.add(answer.map_err(|why| UnansweredNode { node, why }));
     }

@@ -351,14 +351,17 @@ async fn run(
     request: Request,
     within: Duration,
 ) -> Result<Answer, NoAnswer> {
-    match members.nodes.get(&node) {
-        _ if node == members.nodename => ssh::run_here(&layout, &request, within).await,
-        Some(member) => ssh::run_on(&layout, &node, member, &request, within).await,
-        None => Err(NoAnswer {
-            why: "it is no member of the cluster".to_owned(),
-            may_have_run: false,
-        }),
-    }
+    let answer = async {
+        match members.nodes.get(&node) {
+            _ if node == members.nodename => ssh::run_here(&layout, &request, within).await,
+            Some(member) => ssh::run_on(&layout, &node, member, &request, within).await,
+            None => Err(NoAnswer {
+                why: "it is no member of the cluster".to_owned(),
+                may_have_run: false,
+            }),
+        }
+    };
+    ssh::wait_for(&node, within, print_stderr, Box::pin(answer)).await
 }
 
 /// The nodes and the guests of the cluster.

@@ -23,6 +23,8 @@ pub const BEGIN: &str = "-- vm-autoscale answers --\n";
 
 /// The time limit of [`ask_nodes`]. A node can need `pvesh` for each of some hundred guests.
 const WITHIN: Duration = Duration::from_secs(120);
+/// The time after which a wait for a node is shown, and the time between two such messages.
+const SHOWN_AFTER: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(60));
 const PROGRAM: &str = "/usr/bin/vm-autoscale";
 /// This program, even after an upgrade has replaced its file (proc_pid_exe(5)).
 const SELF: &str = "/proc/self/exe";
@@ -105,13 +107,14 @@ impl Answer {
 }
 
 /// Runs `vm-autoscale WORDS` on all `nodes` at the same time. Returns the JSON output of each, whatever its exit code
-/// is, or the reason why there is none.
+/// is, or the reason why there is none. `show` gets the messages of [`wait_for`].
 pub async fn ask_nodes<T: DeserializeOwned>(
     layout: &Layout,
     nodes: Vec<(NodeName, Member)>,
     words: &[&str],
+    show: fn(String),
 ) -> Vec<(NodeName, Result<T, String>)> {
-    ask_nodes_within(layout, nodes, words, WITHIN).await
+    ask_nodes_within(layout, nodes, words, WITHIN, show).await
 }
 
 /// As [`ask_nodes`], with the time limit `within`.
@@ -120,6 +123,7 @@ pub async fn ask_nodes_within<T: DeserializeOwned>(
     nodes: Vec<(NodeName, Member)>,
     words: &[&str],
     within: Duration,
+    show: fn(String),
 ) -> Vec<(NodeName, Result<T, String>)> {
     let words = ["--output-format", "json"].iter().chain(words);
     let request = Request {
@@ -128,7 +132,10 @@ pub async fn ask_nodes_within<T: DeserializeOwned>(
     };
     let start = |(node, member): (NodeName, Member)| {
         let (layout, name, request) = (layout.clone(), node.clone(), request.clone());
-        let run = async move { run_on(&layout, &name, &member, &request, within).await };
+        let run = async move {
+            let asked = run_on(&layout, &name, &member, &request, within);
+            wait_for(&name, within, show, Box::pin(asked)).await
+        };
         (node, tokio::spawn(run))
     };
     let mut answers = Vec::new();
@@ -140,6 +147,28 @@ pub async fn ask_nodes_within<T: DeserializeOwned>(
         answers.push((node, answer));
     }
     answers
+}
+
+/// Waits for the `answer` of `node`, which ends `within` a time limit. During a long wait, `show` gets messages that name the node.
+pub async fn wait_for<T>(
+    node: &NodeName,
+    within: Duration,
+    show: impl Fn(String),
+    mut answer: impl Future<Output = T> + Unpin,
+) -> T {
+    let (mut left, mut pause) = (within, SHOWN_AFTER.0);
+    loop {
+        if let Ok(answer) = tokio::time::timeout(pause, &mut answer).await {
+            return answer;
+        }
+        (left, pause) = (left.saturating_sub(pause), SHOWN_AFTER.1);
+        if !left.is_zero() {
+            show(format!(
+                "waiting for node {node}, for at most {} s more",
+                left.as_secs()
+            ));
+        }
+    }
 }
 
 /// Runs `request` on `node`.
@@ -156,6 +185,12 @@ pub async fn run_on(
     let (ssh, login) = (layout.ssh(), login(layout, node, member)?);
     let relayed = [login.as_slice(), &[RELAYED.to_owned()]].concat();
     let mut done = relay(&ssh, &relayed, request, within).await;
+    let has_begun = done.stdout.contains(BEGIN) || done.stderr.contains(BEGIN);
+    if !has_begun && matches!(done.ended, Termination::Exited(0 | 1 | 3)) {
+        return Err(NoAnswer::not_run(
+            "root's shell ended before it ran vm-autoscale; check its startup files, such as .bashrc",
+        ));
+    }
     // Versions up to 0.2.0 take no request, and have done nothing. They get the words themselves if no shell changes these.
     let is_old = done.ended == Termination::Exited(USAGE) && !done.stdout.contains(BEGIN);
     if is_old && request.words.iter().all(|word| is_plain(word)) {
@@ -273,6 +308,18 @@ mod tests {
             "-e none -o BatchMode=yes -o ConnectTimeout=5 -o ServerAliveInterval=5 -o HostKeyAlias=pve2 \
              root@192.0.2.2 /usr/bin/vm-autoscale"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_wait_names_the_node() {
+        let (node, shown) = ("pve2".parse().unwrap(), std::cell::RefCell::new(Vec::new()));
+        for seconds in [9, 75] {
+            let answer = Box::pin(tokio::time::sleep(Duration::from_secs(seconds)));
+            wait_for(&node, WITHIN, |it| shown.borrow_mut().push(it), answer).await;
+        }
+        let expected =
+            [110, 50].map(|it| format!("waiting for node pve2, for at most {it} s more"));
+        assert_eq!(shown.into_inner(), expected);
     }
 
     #[test]

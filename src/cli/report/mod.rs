@@ -141,7 +141,7 @@ pub(super) fn make(
     let (mut report, answers) = block_on(async {
         tokio::join!(
             here,
-            ssh::ask_nodes::<NeedReport>(layout, others, &["report"])
+            ssh::ask_nodes::<NeedReport>(layout, others, &["report"], super::print_stderr)
         )
     })?;
     progress.end();

@@ -158,6 +158,13 @@ fn a_node_that_is_old_silent_or_without_the_guest_is_named() {
         "node pve2 did not answer",
     );
 
+    connect(&one, &two, "exit 0", "");
+    ends(
+        &run(&one, "manage 201"),
+        1,
+        ".bashrc; nothing was changed there",
+    );
+
     connect(&one, &two, "", ">/dev/null; exit 255");
     ends(&run(&one, "manage 201"), 1, "may have taken effect");
     assert!(two.conf(201).contains("autoscale"));
