@@ -21,7 +21,8 @@ pub struct NodeStatus {
     pub cpus: u32,
     /// The memory that the node's kernel manages.
     pub memory_total: Mib,
-    /// The memory that the node can still give to guests. The ZFS ARC counts as used, so the value is rather too low.
+    /// The memory that the node can still give to guests. It includes the ZFS ARC above its minimum, but only since
+    /// Proxmox VE 9, whose status has the size of the ARC.
     pub memory_available: Mib,
 }
 
@@ -90,7 +91,7 @@ pub fn guest_power(statuses: &str, vm: VmId) -> Option<Power> {
 
 /// Parses a node's line of `.rrd`. The key is `pve-node-9.0/NAME`, before Proxmox VE 9 `pve2-node/NAME`. Later versions
 /// only append columns (pvestatd.pm: generate_rrd_string).
-fn parse(line: &str) -> Option<(NodeName, NodeStatus)> {
+pub(crate) fn parse(line: &str) -> Option<(NodeName, NodeStatus)> {
     let (key, fields) = line.split_once(':')?;
     let (family, name) = key.split_once('/')?;
     if family != "pve2-node" && !family.starts_with("pve-node-") {
@@ -100,10 +101,12 @@ fn parse(line: &str) -> Option<(NodeName, NodeStatus)> {
     let number = |at: usize| fields.get(at)?.parse::<u64>().ok();
     let (total, used) = (number(7)?, number(8)?);
     let available = number(15).unwrap_or_else(|| total.saturating_sub(used));
+    // The status lacks the minimum of the ARC, so its default counts (OpenZFS: arc.c: arc_c_min).
+    let arc = number(16).unwrap_or(0).saturating_sub(total / 32);
     let status = NodeStatus {
         cpus: u32::try_from(number(4)?).ok()?,
         memory_total: Mib::from_bytes(total),
-        memory_available: Mib::from_bytes(available.min(total)),
+        memory_available: Mib::from_bytes(available.saturating_add(arc).min(total)),
     };
     Some((name.parse().ok()?, status))
 }
@@ -203,6 +206,20 @@ mod tests {
         let others_now = other_online_nodes(&layout).unwrap();
         let pve2: NodeName = "pve2".parse().unwrap();
         assert_eq!(others_now[&pve2], node_status(16, 64 * 1024, 40 * 1024));
+    }
+
+    #[test]
+    fn the_arc_above_its_minimum_is_available() {
+        for (arc, available) in [(0, 6), (1, 6), (32, 36)] {
+            let [total, used, free, arc] = [64, 58, 6, arc].map(|gib| gib * GIB);
+            let line = format!(
+                "pve-node-9.0/pve2:9::1:0.4:16:0.1:0:{total}:{used}:0:0:9:1:0:0:{free}:{arc}:0"
+            );
+            assert_eq!(
+                parse(&line).unwrap().1.memory_available,
+                Mib::gib(available)
+            );
+        }
     }
 
     #[test]

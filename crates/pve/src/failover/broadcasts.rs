@@ -25,7 +25,7 @@ pub struct NodeLoad {
     pub cpus: u32,
     /// The memory that the kernel manages.
     pub memory: Mib,
-    /// The available memory. The ZFS ARC counts as used.
+    /// See [`crate::nodes::NodeStatus::memory_available`].
     pub available: Mib,
     /// The usage, as the scheduler of high availability reads it.
     pub used: Usage,
@@ -68,19 +68,18 @@ impl Broadcasts {
                 .filter(|it| it.is_finite())
         };
         let memory = |at: usize| Some(Mib::from_bytes(number(at)? as u64));
-        if family == "pve2-node" || family.starts_with("pve-node-") {
-            let (cpus, total, used) = (number(4)?, memory(7)?, memory(8)?);
+        if let Some((node, status)) = crate::nodes::parse(line.trim_end()) {
             let load = NodeLoad {
-                cpus: cpus as u32,
-                memory: total,
-                available: memory(15).unwrap_or(total.saturating_sub(used)),
+                cpus: status.cpus,
+                memory: status.memory_total,
+                available: status.memory_available,
                 used: Usage {
-                    cores: number(5).unwrap_or(0.0) * cpus,
-                    memory: used,
+                    cores: number(5).unwrap_or(0.0) * f64::from(status.cpus),
+                    memory: memory(8)?,
                 },
             };
-            if load.cpus > 0 && total > Mib::ZERO {
-                self.nodes.insert(name.parse().ok()?, load);
+            if load.cpus > 0 && load.memory > Mib::ZERO {
+                self.nodes.insert(node, load);
             }
         } else if family == "pve2.3-vm" || family.starts_with("pve-vm-") {
             let status = GuestStatus {
