@@ -93,14 +93,15 @@ fn write_cluster(pve: &Path, scheduler: &str, memory: Mib) {
                 owners: (vm % 4 > 0).then_some(size),
                 peak: Some(Mib(size.0 * 2 / 5)),
                 least: Some(Mib(size.0 / 2)),
+                recommended: Some(Mib(size.0 / 2)),
             });
         }
         let mut report = AgentReport::new("bench", clock::now(), String::new(), None);
         report.set_interval(Duration::from_secs(1));
         report.offer = Some(Arc::new(NodeOffer {
             kept: Mib::gib(8),
-            has_warned: false,
             guests,
+            ..NodeOffer::default()
         }));
         write(
             &format!("vm-autoscale/nodes/{name}.json"),

@@ -6,16 +6,19 @@
 pub(crate) mod local;
 #[cfg(test)]
 mod tests;
+pub(crate) mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use vm_autoscale_cluster::{AgentReport, Mounted, SharedFiles, facts_path, pause};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::failover::{
-    AgentGap, Boot, ClusterFacts, Failover, GuestFacts, GuestOffer, NodeFacts, NodeSize, Usage,
+    AgentGap, Boot, ClusterFacts, Failover, GuestFacts, GuestOffer, HaState, Hookscript,
+    LocalResource, NodeFacts, NodeSize, Usage,
 };
 use vm_autoscale_model::{Cores, GuestKind, Mib, Moment, NodeName, Settings, VmId};
-use vm_autoscale_pve::failover::{Broadcasts, HaSetup, Votes};
+use vm_autoscale_pve::config_file::ConfigLines;
+use vm_autoscale_pve::failover::{Broadcasts, HaSetup, Resources, Votes};
 use vm_autoscale_pve::{Members, VmConfig, VmList, pmxcfs};
 
 /// The least memory that counts as the own use of a node. With merged pages, the difference to its guests is less.
@@ -33,12 +36,21 @@ pub(crate) struct Cluster {
     pub(crate) facts: ClusterFacts,
     /// The readable reports of the agents.
     reports: BTreeMap<NodeName, AgentReport>,
+    resources: Resources,
+    /// The volumes of the hookscripts of all guests.
+    hookscripts: BTreeSet<String>,
 }
 
 impl Cluster {
     /// `None` on a single node. Blocks.
     pub(crate) fn read(layout: &Layout, now: Moment) -> Result<Option<Self>, String> {
         Self::try_read(layout, now).map_err(|e| e.to_string())
+    }
+
+    /// The hookscripts on local storages, as this node has them. Blocks.
+    pub(crate) fn local_hookscripts(&self, layout: &Layout) -> BTreeMap<String, Hookscript> {
+        let check = |it: &String| Some((it.clone(), self.resources.local_hookscript(layout, it)?));
+        self.hookscripts.iter().filter_map(check).collect()
     }
 
     /// Whether the warning is up to the agent of `node`: no other agent has given it, and none that could comes first by name.
@@ -70,13 +82,17 @@ impl Cluster {
         let reports = BTreeMap::from_iter(reports.filter_map(|(node, it)| Some((node, it?))));
         let is_paused = pause::for_cluster(&files)?.is_some();
         let (list, status) = (VmList::read(layout)?, Broadcasts::read(layout)?);
-        let (ha, votes) = (HaSetup::read(layout)?, Votes::read(layout, &members)?);
+        let names = BTreeSet::from_iter(members.nodes.keys().cloned());
+        let (ha, votes) = (
+            HaSetup::read(layout, &names)?,
+            Votes::read(layout, &members)?,
+        );
+        let resources = Resources::read(layout, &names)?;
+        let offer_of = |node: &NodeName| reports.get(node)?.offer.as_deref();
 
         let node = |(name, online): (&NodeName, bool)| {
             let report = reports.get(name);
-            let kept = report
-                .and_then(|it| it.offer.as_ref())
-                .map(|offer| offer.kept);
+            let kept = offer_of(name).map(|offer| offer.kept);
             NodeFacts {
                 name: name.clone(),
                 online,
@@ -99,11 +115,13 @@ impl Cluster {
             offers.flat_map(|(node, it)| it.guests.iter().map(move |it| ((node, it.vmid), it)));
         let offers = BTreeMap::from_iter(offers);
         let online = BTreeSet::from_iter(nodes.iter().filter(|it| it.online).map(|it| &it.name));
-        let mut guests = Vec::new();
+        let (mut guests, mut hookscripts) = (Vec::new(), BTreeSet::new());
         for (id, entry) in list.valid_guests() {
             let (rules, last) = (ha.rules(id), status.guests.get(&id));
             // A guest without a status may run.
             let runs = online.contains(&entry.node) && last.is_none_or(|last| last.runs);
+            // A guest whose stop has failed still takes memory.
+            let rules = rules.filter(|it| it.state != HaState::Error || !runs || last.is_none());
             if !runs && rules.is_none() {
                 continue;
             }
@@ -134,21 +152,58 @@ impl Cluster {
                     .iter_mut()
                     .for_each(|next| next.shares = None);
             }
-            guests.push(GuestFacts {
+            let lines = ConfigLines::new(&text);
+            let mut guest = GuestFacts {
                 kind: entry.kind.unwrap_or_default(),
                 ha: rules,
-                ..guest(id, &entry.node, &config, makes_room(&text), offer)
-            });
+                resources: resources.of_guest(id, &lines),
+                occupied: last.filter(|it| it.runs).map(|it| it.occupied),
+                ..guest(id, &entry.node, &config, offer)
+            };
+            if let Some(volume) = lines.at_next_start("hookscript") {
+                let shared = resources.shared_hookscript(volume);
+                let on = |node: &NodeName| {
+                    shared.or_else(|| offer_of(node)?.hookscripts.get(volume).copied())
+                };
+                let nodes_with = |script| {
+                    BTreeSet::from_iter(names.iter().filter(|it| on(it) == Some(script)).cloned())
+                };
+                guest.makes_room_on = nodes_with(Hookscript::MakesRoom);
+                guest.resources.push((
+                    LocalResource::Hookscript,
+                    &names - &nodes_with(Hookscript::Missing),
+                ));
+                hookscripts.insert(volume.to_owned());
+            }
+            guests.push(guest);
         }
+        // Any node can become the master.
+        let counted = online.iter().map(|node| offer_of(node)?.counted);
         let facts = ClusterFacts {
             at: now,
             scheduler: ha.scheduler,
+            crs_options: ha.crs_options,
+            rebalances_above: ha.rebalances_above,
+            counted: counted
+                .reduce(|one, other| one.filter(|_| one == other))
+                .flatten(),
+            not_understood: ha
+                .not_understood
+                .into_iter()
+                .chain(votes.not_understood)
+                .collect(),
+            master: ha.master,
             is_disarmed: ha.is_disarmed,
             needed_votes: votes.needed,
             nodes,
             guests,
         };
-        Ok(Some(Self { facts, reports }))
+        Ok(Some(Self {
+            facts,
+            reports,
+            resources,
+            hookscripts,
+        }))
     }
 }
 
@@ -185,20 +240,8 @@ fn node_size(
     })
 }
 
-/// Whether the configuration `text` has the hookscript of examples/make-room.sh.
-fn makes_room(text: &str) -> bool {
-    let mut active = text.lines().take_while(|line| !line.starts_with('['));
-    active.any(|line| line.starts_with("hookscript:") && line.contains("make-room"))
-}
-
 /// A guest outside of high availability.
-fn guest(
-    id: VmId,
-    node: &NodeName,
-    config: &VmConfig,
-    makes_room: bool,
-    offer: Option<&GuestOffer>,
-) -> GuestFacts {
+fn guest(id: VmId, node: &NodeName, config: &VmConfig, offer: Option<&GuestOffer>) -> GuestFacts {
     let (next, owners) = (config.next(), offer.and_then(|offer| offer.owners));
     let size_of = |config: &VmConfig| match config.is_pinned() {
         true => config.memory,
@@ -219,15 +262,16 @@ fn guest(
             0,
         ),
     };
+    // Windows writes to all its memory at each boot, whatever its balloon is.
+    let at_boot = |config: &VmConfig| match config.is_windows() {
+        true => config.memory,
+        false => Mib::ZERO,
+    };
     GuestFacts {
-        id,
         kind: config.kind(),
-        node: node.clone(),
-        size,
-        next_size,
+        next_size: next_size.max(at_boot(next)),
         starts_reduced: size_of(next) < next_size.min(least.unwrap_or(next_size)),
         boot: match next.is_windows() || next.is_pinned() {
-            _ if makes_room => Boot::MakesRoom,
             true => Boot::Sudden(next.memory),
             false => Boot::Gradual,
         },
@@ -239,6 +283,7 @@ fn guest(
         managed: owners.is_some(),
         peak: offer.and_then(|offer| offer.peak),
         least,
-        ha: None,
+        recommended: offer.and_then(|offer| offer.recommended),
+        ..GuestFacts::new(id, node.clone(), size.max(at_boot(config)))
     }
 }

@@ -110,7 +110,7 @@ impl Agent {
             inputs: Inputs::open(&process, &config.settings, tick_runtime).await?,
             changes: Changes::new(executor, activity),
             commands: Queue::default(),
-            failover: FailoverWatch::default(),
+            failover: FailoverWatch::resume(&process.layout, &process.node).await,
             services: Services::new(&process.layout),
             weekly: WeeklySummary::default(),
             process,
@@ -281,6 +281,7 @@ impl Agent {
                 settings,
                 learned: &self.learning.learned,
                 observer: guests,
+                report: self.records.sampler.assessed_so_far(),
             };
             self.failover.tick(&tick, &mut self.records.problems);
         }

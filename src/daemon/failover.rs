@@ -7,12 +7,20 @@ use std::time::{Duration, Instant};
 
 use crate::failover::Cluster;
 use crate::failover::local::{self, Peak, WEEK};
+use crate::failover::warnings::Warnings;
+use vm_autoscale_cluster::{AgentReport, Mounted, SharedFiles, report_path};
 use vm_autoscale_decide::{Learned, failover as decide};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{Job, clock, pools};
-use vm_autoscale_model::failover::{Failover, GuestOffer, NodeOffer};
-use vm_autoscale_model::{Mib, NodeName, Power, Problem, Settings, Snapshot, VmId};
+use vm_autoscale_model::failover::{
+    Counted, Failover, GuestOffer, Hookscript, NodeFacts, NodeOffer, OwnPeaks,
+};
+use vm_autoscale_model::report::NeedReport;
+use vm_autoscale_model::{
+    GuestKind, Mib, Moment, NodeName, Power, Settings, Snapshot, Stored, VmId,
+};
 use vm_autoscale_observe::{LocalGuest, Observer};
+use vm_autoscale_pve::failover::counted_by_manager;
 use vm_autoscale_record::ProblemTracker;
 
 /// The time between two readings of the cluster, as a multiple of the duration of the last one, and its range.
@@ -27,11 +35,16 @@ const OFFER_EVERY: Duration = Duration::from_secs(10);
 /// The steps of a peak and of the node's own use in an offer. Each new offer is a write to /etc/pve.
 const PEAK_STEP: u64 = 64;
 const OWN_USE_STEP: u64 = 512;
+/// The time that the start waits for the offer of the previous process.
+const RESUMES_WITHIN: Duration = Duration::from_secs(1);
+/// The time between two readings of the version of the HA manager.
+const VERSION_EVERY: Duration = Duration::from_secs(600);
 
 /// The result of one reading.
 struct Reading {
     own_use: Option<Mib>,
     peaks: BTreeMap<VmId, Peak>,
+    counted: Option<(Option<Counted>, Instant)>,
     cluster: Result<Findings, String>,
     /// The duration of the reading, without that of the peaks.
     took: Duration,
@@ -40,6 +53,8 @@ struct Reading {
 /// What a reading of the cluster leaves.
 struct Findings {
     answer: Failover,
+    nodes: Vec<NodeFacts>,
+    hookscripts: BTreeMap<String, Hookscript>,
     /// Whether no other agent is to warn, unless this one has done so.
     is_first: bool,
     /// The guests of other nodes with their peaks.
@@ -52,7 +67,15 @@ pub(super) struct FailoverWatch {
     /// `None` as a result means a single node.
     reading: Job<Result<Option<Reading>, String>>,
     next_reading: Option<Instant>,
+    /// The last reading of the node's own use.
     own_use: Option<Mib>,
+    own_peaks: OwnPeaks,
+    /// The guests that this node's HA manager counts, and the time of that reading.
+    counted: Option<(Option<Counted>, Instant)>,
+    hookscripts: BTreeMap<String, Hookscript>,
+    /// The last time at which the balloon of each managed VM worked.
+    balloons: BTreeMap<VmId, Option<Moment>>,
+    warnings: Warnings,
     /// The peaks of the running guests, each with the time at which it was read.
     peaks: BTreeMap<VmId, (Peak, Instant)>,
     /// The peaks that other agents have offered, each with the last time. A guest that arrives has no samples here.
@@ -72,9 +95,19 @@ pub(super) struct Tick<'a> {
     pub(super) settings: &'a Settings,
     pub(super) learned: &'a Learned,
     pub(super) observer: &'a Observer,
+    pub(super) report: Option<Arc<NeedReport>>,
 }
 
 impl Tick<'_> {
+    /// The memory that `rightsize` would set, if that is a cut. The report knows the exclusions and the minimums.
+    fn recommended(&self, vm: VmId) -> Option<Mib> {
+        let memory = &self.report.as_ref()?.guest(vm)?.memory;
+        memory
+            .advised
+            .filter(|size| Some(*size) < memory.configured)
+            .map(Mib::from_f64)
+    }
+
     fn running(&self) -> Vec<LocalGuest> {
         let others = Vec::from_iter(self.observer.running_others().map(|(_, guest)| guest.id));
         let runs = |guest: &LocalGuest| match self.snapshot.vms.get(&guest.id) {
@@ -86,6 +119,31 @@ impl Tick<'_> {
 }
 
 impl FailoverWatch {
+    /// Continues with the offer of the previous process, so that a restart neither changes the answer nor forgets a peak.
+    pub(super) async fn resume(layout: &Layout, node: &NodeName) -> Self {
+        let (files, path) = (Mounted::new(layout.clone()), report_path(node));
+        let read = pools::FAILOVER.run(move || AgentReport::decode(files.read(&path).ok()??).ok());
+        let Ok(Ok(Some(AgentReport {
+            offer: Some(offer),
+            written,
+            ..
+        }))) = tokio::time::timeout(RESUMES_WITHIN, read).await
+        else {
+            return Self::default();
+        };
+        Self {
+            own_peaks: offer.own_peaks.clone(),
+            balloons: offer
+                .guests
+                .iter()
+                .map(|it| (it.vmid, it.least.map(|_| written)))
+                .collect(),
+            has_warned: offer.has_warned,
+            offer: Some(offer),
+            ..Self::default()
+        }
+    }
+
     /// Takes a finished reading, renews the offer, and starts the reading that is due. Does not wait.
     pub(super) fn tick(&mut self, tick: &Tick<'_>, problems: &mut ProblemTracker) {
         let now = Instant::now();
@@ -96,7 +154,7 @@ impl FailoverWatch {
         self.managed.take_if(|(before, _)| *before != count);
         let (_, unchanged) = *self.managed.get_or_insert((count, now));
         if self.offered.is_none_or(|at| now - at >= OFFER_EVERY) || now - unchanged < OFFER_EVERY {
-            self.renew_offer(tick, problems, now);
+            self.renew_offer(tick, now);
         }
         if self.reading.is_idle() && self.next_reading.is_none_or(|at| at <= now) {
             self.start_reading(tick, now);
@@ -109,14 +167,18 @@ impl FailoverWatch {
             tick.snapshot.node.clone(),
             tick.running(),
         );
-        self.peaks
-            .retain(|vm, _| running.iter().any(|guest| guest.id == *vm));
+        // A guest that is missing from one reading keeps its peak.
+        self.peaks.retain(|vm, (_, at)| {
+            running.iter().any(|guest| guest.id == *vm)
+                || (now - *at < PEAK_EVERY && tick.observer.exists(*vm))
+        });
         let is_due = |guest: &&LocalGuest| {
             (self.peaks.get(&guest.id)).is_none_or(|(_, at)| now - *at >= PEAK_EVERY)
         };
         let unread = Vec::from_iter(running.iter().filter(is_due).cloned());
+        let counted = self.counted.filter(|(_, at)| now - *at < VERSION_EVERY);
         self.reading.start(async move {
-            let work = move || read(&layout, &node, &running, &unread);
+            let work = move || read(&layout, &node, &running, &unread, counted);
             pools::FAILOVER.run(work).await.map_err(|e| e.to_string())
         });
     }
@@ -135,7 +197,8 @@ impl FailoverWatch {
         self.next_reading = Some(now + rest.clamp(REST_RANGE.0, REST_RANGE.1));
         let cluster = match result {
             Ok(Some(reading)) => {
-                self.note_own_use(reading.own_use);
+                self.note_own_use(reading.own_use, snapshot.at);
+                self.counted = reading.counted;
                 (self.peaks).extend(
                     reading
                         .peaks
@@ -147,7 +210,10 @@ impl FailoverWatch {
             }
             Ok(None) => {
                 (self.own_use, self.offer, self.answer) = Default::default();
-                return problems.set_problem(Problem::Failover, None);
+                let open = std::mem::take(&mut self.warnings).open;
+                return open
+                    .into_keys()
+                    .for_each(|it| problems.set_problem(it, None));
             }
             Err(why) => Err(why),
         };
@@ -160,46 +226,74 @@ impl FailoverWatch {
             }
         };
         if snapshot.cluster.quorate.get() == Some(true) {
-            let warning = findings.answer.warning();
-            let warns = self.has_warned || findings.is_first;
-            let warning = warning.filter(|_| warns);
-            if warning.is_some() && !self.has_warned {
-                self.next_reading = self.next_reading.min(Some(now + CONFIRMED_WITHIN));
-            }
-            problems.set_problem(Problem::Failover, warning);
+            self.warn(&findings, &snapshot.node, problems, now);
         }
+        self.hookscripts = findings.hookscripts;
         self.answer = Some(Arc::new(findings.answer));
         self.peaks_elsewhere.retain(|_, (_, at)| now - *at < WEEK);
         let peaks = findings.peaks_elsewhere.into_iter();
         (self.peaks_elsewhere).extend(peaks.map(|(vm, peak)| (vm, (peak, now))));
     }
 
-    /// Follows a rise at once, and only a large fall.
-    fn note_own_use(&mut self, measured: Option<Mib>) {
-        let Some(Mib(measured)) = measured else {
+    fn warn(
+        &mut self,
+        findings: &Findings,
+        here: &NodeName,
+        problems: &mut ProblemTracker,
+        now: Instant,
+    ) {
+        let warnings = &mut self.warnings;
+        warnings
+            .open
+            .keys()
+            .for_each(|it| problems.set_problem(it.clone(), None));
+        warnings.follow_nodes(&findings.nodes, here, self.has_warned, now);
+        warnings.judge(&findings.answer, |it| problems.is_reported(it), now);
+        self.has_warned &= !warnings.open.is_empty();
+        self.has_warned |= warnings.open.keys().any(|it| problems.is_reported(it));
+        if !self.has_warned && !findings.is_first {
             return;
-        };
-        let holds = |Mib(known): &Mib| (measured..measured + 2 * OWN_USE_STEP).contains(known);
-        let rounded = Mib(measured.next_multiple_of(OWN_USE_STEP));
-        self.own_use = self.own_use.filter(holds).or(Some(rounded));
+        }
+        for (problem, why) in &warnings.open {
+            if !problems.is_reported(problem) {
+                self.next_reading = self.next_reading.min(Some(now + CONFIRMED_WITHIN));
+            }
+            problems.set_problem(problem.clone(), Some(why.clone()));
+        }
     }
 
-    fn renew_offer(&mut self, tick: &Tick<'_>, problems: &ProblemTracker, now: Instant) {
+    /// A rise counts from its second reading. In a single one, the memory of a guest that has just stopped can be the node's.
+    fn note_own_use(&mut self, measured: Option<Mib>, at: Moment) {
+        if let Some(measured) = measured {
+            let Mib(used) = measured.min(self.own_use.replace(measured).unwrap_or(measured));
+            self.own_peaks
+                .note(at, Mib(used.next_multiple_of(OWN_USE_STEP)));
+        }
+    }
+
+    fn renew_offer(&mut self, tick: &Tick<'_>, now: Instant) {
         self.offered = Some(now);
-        let Some(own_use) = self.own_use else {
+        let Some(own_use) = self.own_use.and(self.own_peaks.highest()) else {
             return;
         };
-        let name = Problem::Failover.to_string();
-        self.has_warned = problems.lasting_problems().iter().any(|it| it.what == name);
+        self.balloons
+            .retain(|vm, _| tick.snapshot.vms.contains_key(vm));
         self.peaks_elsewhere
             .retain(|vm, _| tick.observer.exists(*vm));
         let guests = tick.running();
         let offer = NodeOffer {
             kept: own_use + tick.settings.host.reserve_memory,
             has_warned: self.has_warned,
+            own_peaks: self.own_peaks.clone(),
+            counted: self.counted.and_then(|(counted, _)| counted),
+            hookscripts: self.hookscripts.clone(),
             guests: guests
                 .iter()
                 .filter_map(|it| self.offer_of(it, tick))
+                .map(|it| GuestOffer {
+                    recommended: tick.recommended(it.vmid),
+                    ..it
+                })
                 .collect(),
         };
         if self.offer.as_deref() != Some(&offer) {
@@ -232,15 +326,16 @@ impl FailoverWatch {
             return Some(decide::offer_of_managed(
                 vm,
                 peak,
+                self.balloons.entry(vm.id).or_default(),
                 tick.snapshot,
                 tick.learned,
                 tick.settings,
             ));
         }
         let (peak, config) = (peak?, guest.valid_config().ok()?);
-        // Without an offer, the answer suggests no command for the guest.
+        // Without an offer, no version suggests a command for the VM. A container counts with its peak in any case.
         let candidate = tick.observer.candidate(guest.id)?;
-        if tick.settings.exclusion(&candidate).is_some() {
+        if guest.kind == GuestKind::Qemu && tick.settings.exclusion(&candidate).is_some() {
             return None;
         }
         let own = tick.settings.after_opt_in(&candidate).ok();
@@ -249,6 +344,7 @@ impl FailoverWatch {
             vmid: guest.id,
             owners: None,
             peak: Some(peak),
+            recommended: None,
             least: own.and_then(|own| decide::least_size(own, &config.owner_settings(), peak)),
         })
     }
@@ -260,6 +356,7 @@ fn read(
     node: &NodeName,
     running: &[LocalGuest],
     unread: &[LocalGuest],
+    counted: Option<(Option<Counted>, Instant)>,
 ) -> Option<Reading> {
     let (began, now) = (Instant::now(), clock::now());
     let cluster = Cluster::read(layout, now).transpose()?.map(|cluster| {
@@ -271,6 +368,8 @@ fn read(
         Findings {
             answer: decide::failover(&cluster.facts),
             is_first: cluster.is_first_to_warn(node),
+            nodes: cluster.facts.nodes.clone(),
+            hookscripts: cluster.local_hookscripts(layout),
             peaks_elsewhere: others.filter_map(|it| Some((it.id, it.peak?))).collect(),
         }
     });
@@ -282,10 +381,11 @@ fn read(
     let took = began.elapsed();
     let peaks = unread
         .iter()
-        .map(|guest| (guest.id, local::peak(layout, guest, now)));
+        .filter_map(|guest| Some((guest.id, local::peak(layout, guest, now)?)));
     Some(Reading {
         own_use,
         peaks: peaks.collect(),
+        counted: counted.or_else(|| Some((counted_by_manager(layout), began))),
         cluster,
         took,
     })

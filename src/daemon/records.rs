@@ -25,6 +25,7 @@ use vm_autoscale_model::{
 };
 use vm_autoscale_observe::Observer;
 use vm_autoscale_pve::container::OomCounters;
+use vm_autoscale_pve::process::node_uptime;
 use vm_autoscale_record::{self as record, AgentState, ProblemTracker, State};
 use vm_autoscale_report::Sampler;
 
@@ -34,7 +35,7 @@ pub(super) struct Records {
     pub(super) events: EventSinks,
     /// The samples and the ledger; `None` for a single decision or a dry run.
     pub(super) samples: Option<Recorder>,
-    sampler: Sampler,
+    pub(super) sampler: Sampler,
     layout: Layout,
     pub(super) state: StatePublisher,
     pub(super) problems: ProblemTracker,
@@ -52,10 +53,13 @@ impl Records {
     /// Reads what earlier processes have recorded. Blocks.
     pub(super) fn open(layout: &Layout, node: NodeName, writes: bool) -> Self {
         let failures = FailureLog::default();
-        let resumed = record::events::resume(&layout.data_dir()).unwrap_or_else(|e| {
+        let mut resumed = record::events::resume(&layout.data_dir()).unwrap_or_else(|e| {
             tracing::warn!("the history cannot be read: {e}; `status` shows no earlier changes");
             record::events::Resumed::default()
         });
+        if let Ok(uptime) = node_uptime(&layout.proc()) {
+            resumed.problems.note_boot(clock::now() - uptime);
+        }
         Self {
             node,
             events: EventSinks::new(layout, !writes, &failures),

@@ -1,12 +1,18 @@
 //! The answer from the files of a real cluster of three nodes with 23.5 GiB each.
 
+mod ordinary;
+mod recorded;
+
 use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
 use vm_autoscale_fixture::NOW;
 use vm_autoscale_model::Stored;
-use vm_autoscale_model::failover::{FailoverAnswer, FailoverObstacle, NodeOffer};
+use vm_autoscale_model::failover::{
+    FailoverAnswer, FailoverObstacle, FailoverRisk, MoreGuests, NodeMemory, NodeOffer, OwnPeaks,
+};
+use vm_autoscale_model::report::NeedReport;
 
 use super::*;
 use FailoverAnswer::{No, WithAgent, Yes};
@@ -27,21 +33,27 @@ struct Lab {
 }
 
 impl Lab {
-    fn new() -> Self {
+    fn empty() -> Self {
         let root = tempfile::tempdir().unwrap();
         let lab = Self {
             layout: Layout::new(root.path()),
             _root: root,
         };
+        lab.write(".version", r#"{"starttime": 1}"#);
+        lab.write("nodes/pve1/config", "");
+        std::os::unix::fs::symlink("nodes/pve1", lab.layout.pve_local()).unwrap();
+        lab
+    }
+
+    fn new() -> Self {
+        let lab = Self::empty();
         lab.write(".members", recorded!("members-quorate.txt"));
         lab.write(".vmlist", recorded!("vmlist.txt"));
         lab.write(".rrd", recorded!("rrd-three-nodes.txt"));
-        lab.write(".version", r#"{"starttime": 1}"#);
         lab.write("ha/resources.cfg", "vm: 101\n\tstate started\n");
         for (node, vm) in [(1, 101), (1, 102), (1, 111), (1, 112), (3, 131)] {
             lab.configure(node, vm, "memory: 2048\n");
         }
-        std::os::unix::fs::symlink("nodes/pve1", lab.layout.pve_local()).unwrap();
         lab
     }
 
@@ -75,13 +87,14 @@ impl Lab {
         report.set_interval(Duration::from_secs(1));
         report.offer = Some(Arc::new(NodeOffer {
             kept: Mib::gib(4),
-            has_warned: false,
             guests: vec![GuestOffer {
                 vmid: vm.try_into().unwrap(),
                 owners: Some(Mib::gib(12)),
                 peak: Some(Mib::gib(2)),
                 least: Some(Mib::gib(3)),
+                recommended: None,
             }],
+            ..NodeOffer::default()
         }));
         edit(&mut report);
         self.write(
@@ -116,7 +129,10 @@ fn only_running_guests_need_a_node_and_no_agent_is_needed_for_a_yes() {
         Vec::from_iter(lines),
         [(1, 2, Yes), (0, 0, Yes), (0, 1, Yes)]
     );
-    assert_eq!(failover.warning(), None);
+    assert_eq!(
+        FailoverRisk::ALL.map(|it| failover.warning(it)),
+        [None, None, None]
+    );
 }
 
 #[test]
@@ -233,4 +249,161 @@ fn one_agent_warns_and_keeps_that_duty() {
     });
     lab.report(1, 101, |_| {});
     assert!(!first()[0], "pve1 is back, but pve3 has warned");
+}
+
+#[test]
+fn a_setting_that_is_not_understood_makes_the_answer_unknown_and_is_named() {
+    for (file, text, setting) in [
+        ("ha/rules.cfg", "rack-affinity: a\n", "rack-affinity"),
+        ("ha/rules.cfg", "node-affinity: a\n\tweight 2\n", "weight"),
+        (
+            "ha/rules.cfg",
+            "node-affinity: a\n\taffinity soft\n",
+            "affinity soft",
+        ),
+        (
+            "ha/groups.cfg",
+            "group: a\n\tnodes pve2:high\n",
+            "nodes pve2:high",
+        ),
+        (
+            "ha/resources.cfg",
+            "vm: 101\n\tstate standby\n",
+            "state standby",
+        ),
+        ("datacenter.cfg", "crs: ha=clever\n", "ha=clever"),
+        (
+            "corosync.conf",
+            "quorum {\n expected_votes: 5\n}\n",
+            "expected_votes",
+        ),
+    ] {
+        let lab = Lab::new();
+        lab.write(file, text);
+        let failover = lab.answer();
+        let (ha, summary) = (&failover.nodes[0].ha, &failover.summary);
+        assert_eq!((ha.answer, ha.unknown, &*ha.text), (No, true, "unknown"));
+        assert!(
+            summary.ends_with(&format!("`{setting}` in {file}.")),
+            "{summary}"
+        );
+        assert_eq!(
+            FailoverRisk::ALL.map(|it| failover.warning(it)),
+            [None, None, None]
+        );
+    }
+}
+
+#[test]
+fn a_guest_starts_only_where_its_disks_and_devices_are() {
+    let lab = Lab::new();
+    lab.write("storage.cfg", "lvmthin: thin\n\nzfspool: tank\n\nrbd: ceph\n\nlvm: san\n\tshared 1\n\nnfs: nas\n\tnodes pve1,pve3\n");
+    lab.write("replication.cfg", "local: 101-0\n\ttarget pve2\n");
+    lab.write("mapping/pci.cfg", "gpu\n\tmap node=pve1,path=0000:01:00\n\nnic\n\tmap node=pve2,path=0000:02:00\n\tmap node=pve1,path=0000:02:00\n");
+    let [disk, device] =
+        ["disk", "device"].map(|it| format!("no: a {it} of guest 101 is not on pve2"));
+    for (option, expected) in [
+        ("scsi0: ceph:vm-101-disk-0,size=8G", "yes"),
+        ("scsi0: file=san:vm-101-disk-0", "yes"),
+        ("scsi0: tank:vm-101-disk-0", "yes"),
+        ("scsi0: tank:vm-101-disk-0,replicate=0", &disk),
+        ("scsi0: nas:101/vm-101-disk-0.raw", &disk),
+        ("scsi0: removed:vm-101-disk-0", &disk),
+        ("efidisk0: thin:vm-101-disk-0", &disk),
+        ("scsi1: /dev/sdb", &disk),
+        ("scsi1: /dev/sdb,shared=1", "yes"),
+        ("ide2: local:iso/debian.iso,media=cdrom", &disk),
+        ("ide2: none,media=cdrom", "yes"),
+        ("ide2: thin:vm-101-cloudinit,media=cdrom", "yes"),
+        ("unused0: thin:vm-101-disk-0", "yes"),
+        ("[old]\nscsi0: thin:vm-101-disk-0", "yes"),
+        ("[PENDING]\nhostpci0: 0000:01:00", &device),
+        ("hostpci0: mapping=gpu", &device),
+        ("hostpci0: mapping=nic,pcie=1", "yes"),
+        ("serial0: socket\nusb0: spice", "yes"),
+    ] {
+        lab.configure(1, 101, &format!("memory: 2048\n{option}\n"));
+        assert_eq!(lab.answer().nodes[0].ha.text, expected, "{option}");
+    }
+}
+
+#[test]
+fn a_hookscript_counts_as_the_new_node_has_it() {
+    use std::os::unix::fs::PermissionsExt;
+    let lab = Lab::packed();
+    lab.configure(
+        1,
+        101,
+        "hookscript: local:snippets/own.sh\nmemory: 12288\nostype: win11\n",
+    );
+    let too_fast = "no: 5 GiB lacking on pve3; guests boot faster than VMs give way";
+    assert_eq!(
+        lab.answer().nodes[0].ha.text,
+        too_fast,
+        "pve3 has not looked"
+    );
+    let answer = || {
+        let cluster = Cluster::read(&lab.layout, NOW).unwrap().unwrap();
+        let scripts = cluster.local_hookscripts(&lab.layout);
+        lab.report(3, 131, |it| {
+            Arc::make_mut(it.offer.as_mut().unwrap()).hookscripts = scripts
+        });
+        lab.answer().nodes.remove(0).ha.text
+    };
+    let missing = "no: the hookscript of guest 101 is not on pve3";
+    assert_eq!(answer(), missing);
+    let path = lab.layout.root().join("var/lib/vz/snippets/own.sh");
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    let example = include_str!("../../examples/make-room.sh");
+    for (text, mode, expected) in [
+        (example, 0o644, missing),
+        ("# make-room", 0o755, too_fast),
+        (example, 0o755, WithAgent.words()),
+    ] {
+        fs::write(&path, text).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
+        assert_eq!(answer(), expected);
+    }
+}
+
+#[test]
+fn the_own_use_of_a_node_counts_with_its_peak_of_30_days() {
+    let mut peaks = OwnPeaks::default();
+    for (day, used, highest) in [
+        (0, 6, 6),
+        (0, 26, 26),
+        (0, 6, 26),
+        (9, 12, 26),
+        (29, 6, 26),
+        (31, 6, 12),
+        (40, 6, 6),
+    ] {
+        peaks.note(NOW + Duration::from_secs(day * 86_400), Mib::gib(used));
+        assert_eq!(peaks.highest(), Some(Mib::gib(highest)), "day {day}");
+    }
+}
+
+#[test]
+fn more_guests_fit_beside_a_container_whose_peak_is_known() {
+    let count = |provisional: bool| {
+        let guest = |vmid: u32, kind: &str, size: u32| {
+            let need = serde_json::json!({"verdict": "fits", "days": 7, "provisional": provisional, "full_hours": 0,
+                "missing": [], "chart": [], "peak": 300, "size": size});
+            let guest = serde_json::json!({"vmid": vmid, "kind": kind, "name": "a", "node": "pve1", "tags": [],
+                "managed": false, "verdict": "fits", "cpu": need, "memory": need, "freed_mib": 0, "freed_live_mib": 0,
+                "pending": [], "next": []});
+            serde_json::from_value(guest).unwrap()
+        };
+        let node = NodeMemory {
+            node: "pve1".parse().unwrap(),
+            total: Mib::gib(32),
+            available: Mib::gib(26),
+        };
+        let guests = vec![guest(101, "qemu", 2048), guest(200, "lxc", 32_768)];
+        let report = NeedReport::new(NOW, node.node.clone(), guests);
+        MoreGuests::at_sufficient_sizes(&[&report], &[node], None)
+            .unwrap()
+            .count
+    };
+    assert_eq!([true, false].map(count), [0, 11]);
 }

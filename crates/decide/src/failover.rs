@@ -1,9 +1,10 @@
 //! Whether the cluster can lose a node.
 //!
-//! For each node, `placement` gives its guests to the others as high availability would, and `fit` judges each node
+//! For each node, `placement` gives its guests to the others as the HA `manager` would, and `fit` judges each node
 //! that gets some. `offer` says how far a VM gives way, and `spare` how many new guests change no answer to `no`.
 
 mod fit;
+mod manager;
 mod offer;
 mod placement;
 mod spare;
@@ -13,25 +14,41 @@ mod tests;
 use std::collections::BTreeMap;
 
 use vm_autoscale_model::failover::{
-    ClusterFacts, Failover, FailoverAnswer, FailoverObstacle, GuestFacts, NodeFacts, NodeLoss,
-    Scheduler, Takeover,
+    Arrivals, ClusterFacts, Counted, Failover, FailoverAnswer, FailoverObstacle, GuestFacts,
+    HaState, NodeFacts, NodeLoss, Scheduler, Takeover,
 };
-use vm_autoscale_model::{GuestKind, VmId};
+use vm_autoscale_model::{GuestKind, Mib, VmId};
 
 use fit::Share;
-use placement::{Counted, Placement};
+use placement::Placement;
 
 pub use offer::{least_size, offer_of_managed};
 
 /// The answers for all nodes of a cluster.
 pub fn failover(facts: &ClusterFacts) -> Failover {
     let cluster = Cluster::new(facts, &[]);
+    let at_best = with_present_use(facts);
+    let at_best = at_best.as_ref().map(|facts| Cluster::new(facts, &[]));
+    let takeover = |lost, scope| {
+        let verdict = cluster.takeover(lost, scope, true);
+        let at_best = at_best.as_ref().filter(|_| verdict.lacks_mib > Mib::ZERO);
+        match at_best.map(|it| it.takeover(lost, scope, false)) {
+            Some(best) if !best.fails() => Takeover {
+                unknown: true,
+                opt_in: Vec::new(),
+                make_smaller: Vec::new(),
+                ..verdict
+            },
+            Some(best) if best.lacks_mib == Mib::ZERO => best,
+            _ => verdict,
+        }
+    };
     let loss = |(lost, node): (usize, &NodeFacts)| NodeLoss {
         node: node.name.clone(),
         online: node.online,
         agent: node.agent.as_ref().err().copied(),
-        ha: cluster.takeover(lost, Scope::Ha, true),
-        all: cluster.takeover(lost, Scope::All, true),
+        ha: takeover(lost, Scope::Ha),
+        all: takeover(lost, Scope::All),
     };
     let nodes = Vec::from_iter(facts.nodes.iter().enumerate().map(loss));
     let is_unknown = |guest: &&GuestFacts| {
@@ -42,15 +59,58 @@ pub fn failover(facts: &ClusterFacts) -> Failover {
     let failover = Failover {
         at: facts.at,
         scheduler: facts.scheduler,
-        ha_guests: cluster.ha_nodes.len(),
+        ha_guests: cluster.ha_guests,
+        better_crs: better_crs(facts, &nodes),
         nodes,
         spare: spare::spare(&cluster),
         unknown_needs: guests.filter(is_unknown).count(),
-        summary: String::new(),
-        next: Vec::new(),
-        notes: Vec::new(),
+        unknown_containers: facts.guests.iter().filter(|it| counts_at_limit(it)).count(),
+        not_understood: facts.not_understood.clone(),
+        rebalances: facts.rebalances_above.is_some() && facts.scheduler != Scheduler::Basic,
+        ..Failover::default()
     };
     failover.with_texts()
+}
+
+/// Whether `guest` is a running container whose peak is unknown.
+fn counts_at_limit(guest: &GuestFacts) -> bool {
+    guest.kind == GuestKind::Lxc && guest.state() == HaState::Started && guest.peak.is_none()
+}
+
+/// The facts if such containers never need more than now; `None` if there are none. Their limits often exceed the node, so
+/// memory that lacks only at the limits makes the answer unknown, and not `no`.
+fn with_present_use(facts: &ClusterFacts) -> Option<ClusterFacts> {
+    let mut facts = facts
+        .guests
+        .iter()
+        .any(counts_at_limit)
+        .then(|| facts.clone())?;
+    for guest in facts.guests.iter_mut().filter(|it| counts_at_limit(it)) {
+        guest.peak = guest.occupied;
+    }
+    Some(facts)
+}
+
+/// The value of `crs` with the scheduler `static`, if that ends every lack of memory and makes no answer a `no`.
+fn better_crs(facts: &ClusterFacts, losses: &[NodeLoss]) -> Option<String> {
+    let lacks = |loss: &NodeLoss| loss.ha.fails() && loss.ha.lacks_mib > Mib::ZERO;
+    if facts.scheduler != Scheduler::Basic || !losses.iter().any(lacks) {
+        return None;
+    }
+    let facts = ClusterFacts {
+        scheduler: Scheduler::Static,
+        ..facts.clone()
+    };
+    let cluster = Cluster::new(&facts, &[]);
+    let helps = losses.iter().enumerate().all(|(lost, before)| {
+        let after = cluster.takeover(lost, Scope::Ha, false);
+        !after.fails() || (after.lacks_mib == Mib::ZERO && after.obstacle == before.ha.obstacle)
+    });
+    helps.then(|| {
+        [&["ha=static".to_owned()], &facts.crs_options[..]]
+            .concat()
+            .join(",")
+    })
 }
 
 /// The guests of a lost node that need another one.
@@ -63,21 +123,41 @@ enum Scope {
 /// The facts, arranged by node. A node is its index in [`ClusterFacts::nodes`].
 struct Cluster<'a> {
     facts: &'a ClusterFacts,
+    /// The guests that run.
     guests: Vec<Vec<&'a GuestFacts>>,
     /// The memory that these guests take.
     shares: Vec<Vec<Share<'a>>>,
-    /// The node of each HA guest.
+    /// The HA guests that are stopped or have failed, with their nodes.
+    idle: Vec<(&'a GuestFacts, usize)>,
+    /// The node of each HA guest that is not stopped.
     ha_nodes: BTreeMap<VmId, usize>,
+    /// The number of HA guests that run.
+    ha_guests: usize,
 }
 
 impl<'a> Cluster<'a> {
     fn new(facts: &'a ClusterFacts, new_guests: &'a [GuestFacts]) -> Self {
         let index = BTreeMap::from_iter(facts.nodes.iter().map(|node| &node.name).zip(0..));
+        let all = facts.guests.iter().chain(new_guests);
+        Self::with_guests(
+            facts,
+            all.filter_map(|it| Some((it, *index.get(&it.node)?))),
+        )
+    }
+
+    fn with_guests(
+        facts: &'a ClusterFacts,
+        all: impl Iterator<Item = (&'a GuestFacts, usize)>,
+    ) -> Self {
         let (mut guests, mut ha_nodes) = (vec![Vec::new(); facts.nodes.len()], BTreeMap::new());
-        for guest in facts.guests.iter().chain(new_guests) {
-            if let Some(&node) = index.get(&guest.node) {
-                guests[node].push(guest);
-                ha_nodes.extend(guest.ha.as_ref().map(|_| (guest.id, node)));
+        let mut idle = Vec::new();
+        for (guest, node) in all {
+            match guest.state() {
+                HaState::Started => guests[node].push(guest),
+                HaState::Stopped | HaState::Error => idle.push((guest, node)),
+            }
+            if guest.ha.is_some() && guest.state() != HaState::Stopped {
+                ha_nodes.insert(guest.id, node);
             }
         }
         let shares = guests.iter().zip(&facts.nodes).map(|(guests, node)| {
@@ -87,9 +167,27 @@ impl<'a> Cluster<'a> {
         Self {
             facts,
             shares: shares.collect(),
+            ha_guests: guests.iter().flatten().filter(|it| it.ha.is_some()).count(),
             guests,
+            idle,
             ha_nodes,
         }
+    }
+
+    /// The cluster after the migration that `ha-auto-rebalance` makes while `lost` waits for its fence, if it makes one.
+    fn rebalanced(&self, lost: usize) -> Option<Self> {
+        let (moved, to) = manager::rebalancing(self, lost)?;
+        let running = self
+            .guests
+            .iter()
+            .zip(0..)
+            .flat_map(|(all, node)| all.iter().map(move |it| (*it, node)));
+        let running =
+            running.map(|(it, node)| (it, if moved.contains(&it.id) { to } else { node }));
+        Some(Self::with_guests(
+            self.facts,
+            running.chain(self.idle.iter().copied()),
+        ))
     }
 
     /// The nodes that can get guests if `lost` fails.
@@ -112,18 +210,34 @@ impl<'a> Cluster<'a> {
     fn takeover(&self, lost: usize, scope: Scope, advises: bool) -> Takeover {
         let homeless = self.homeless(lost, scope);
         let verdict = match self.obstacle(lost, scope, &homeless) {
+            _ if !self.facts.not_understood.is_empty() => Takeover {
+                answer: FailoverAnswer::No,
+                unknown: true,
+                ..Takeover::default()
+            },
             Some(obstacle) => Takeover {
                 answer: FailoverAnswer::No,
                 obstacle: Some(obstacle),
                 ..Takeover::default()
             },
             None => {
-                let judge = |counted: &Counted| {
-                    let placement = Placement::by_scheduler(self, lost, &homeless, *counted);
-                    self.judge_with_rest(placement, &homeless, advises)
+                let judge = |cluster: &Self, counted: Counted| {
+                    let placement = Placement::by_scheduler(cluster, lost, &homeless, counted);
+                    cluster.judge_with_rest(placement, &homeless, advises)
                 };
-                let verdicts = self.countings().iter().map(judge);
-                verdicts.reduce(worse).unwrap_or_default()
+                let rebalanced = self
+                    .rebalanced(lost)
+                    .map(|it| judge(&it, Counted::AllGuests));
+                let as_now = self.countings().iter().map(|counted| judge(self, *counted));
+                let as_now = as_now.reduce(worse).unwrap_or_default();
+                // That migration can come before the recovery or after it, so the answer holds for both. Of equal answers, it
+                // shows the recorded order: while the lock of a lost master expires, no manager runs that could migrate.
+                let is_master = self.facts.master.as_ref() == Some(&self.facts.nodes[lost].name);
+                match rebalanced {
+                    Some(rebalanced) if is_master => worse(as_now, rebalanced),
+                    Some(rebalanced) => worse(rebalanced, as_now),
+                    None => as_now,
+                }
             }
         };
         Takeover {
@@ -143,7 +257,7 @@ impl<'a> Cluster<'a> {
         let nodes = self.facts.nodes.iter().enumerate();
         let others = nodes.filter(|(at, node)| *at != lost && node.online);
         let votes = others.fold(0, |sum: u32, (_, node)| sum.saturating_add(node.votes));
-        let matters = !homeless.is_empty() || !self.ha_nodes.is_empty();
+        let matters = !homeless.is_empty() || self.ha_guests > 0;
         if matters && votes < self.facts.needed_votes {
             return Some(FailoverObstacle::Quorum);
         }
@@ -151,10 +265,11 @@ impl<'a> Cluster<'a> {
         waits.then_some(FailoverObstacle::Disarmed)
     }
 
-    /// The version of the HA manager is unknown, so the answer must hold for both ways to count.
-    fn countings(&self) -> &'static [Counted] {
-        let has_others = self.guests.iter().map(Vec::len).sum::<usize>() > self.ha_nodes.len();
+    /// If the version of the HA manager is unknown, the answer must hold for both ways to count.
+    fn countings(&self) -> &[Counted] {
+        let has_others = self.guests.iter().map(Vec::len).sum::<usize>() > self.ha_guests;
         match has_others && self.facts.scheduler != Scheduler::Dynamic {
+            _ if self.facts.counted.is_some() => self.facts.counted.as_slice(),
             true => &[Counted::AllGuests, Counted::HaGuests],
             false => &[Counted::AllGuests],
         }
@@ -184,6 +299,8 @@ impl<'a> Cluster<'a> {
     fn judge(&self, placement: &Placement<'a>, advises: bool) -> Takeover {
         let mut verdict = Takeover {
             obstacle: placement.obstacle.clone(),
+            stays_down: placement.stays_down.clone(),
+            cannot_start: placement.cannot_start.clone(),
             ..Takeover::default()
         };
         for (at, arrivals) in placement.arrivals.iter().enumerate() {
@@ -191,6 +308,10 @@ impl<'a> Cluster<'a> {
             let Some(size) = node.size.filter(|_| !arrivals.is_empty()) else {
                 continue;
             };
+            verdict.placement.push(Arrivals {
+                node: node.name.clone(),
+                guests: arrivals.iter().map(|it| it.guest.id).collect(),
+            });
             let fit = fit::fit(size.for_guests, &self.shares[at], arrivals);
             verdict.answer = verdict.answer.max(fit.answer);
             if fit.answer != FailoverAnswer::No {
@@ -214,7 +335,7 @@ impl<'a> Cluster<'a> {
     }
 }
 
-/// The worse of two answers, with the advice for both.
+/// The worse of two answers, or else the first, with the advice for both.
 fn worse(one: Takeover, other: Takeover) -> Takeover {
     let (mut worse, better) = match (one.answer, one.lacks_mib) >= (other.answer, other.lacks_mib) {
         true => (one, other),

@@ -374,13 +374,16 @@ fn failover(failover: &Failover, out: &mut DescriptorEncoder<'_>) -> Result<(), 
             let labels = [labels.clone(), vec![("answer", answer.to_string())]].concat();
             (
                 labels,
-                Some(f64::from(u8::from(*answer == takeover.answer))),
+                Some(f64::from(u8::from(
+                    *answer == takeover.answer && !takeover.unknown,
+                ))),
             )
         })
     });
     let help = "Whether the other nodes can take the guests of a lost node";
     gauge(out, "failover_answer", help, answers)?;
-    let lacks = takeovers().map(|(labels, it)| (labels, Some(it.lacks_mib.bytes() as f64)));
+    let lacks = takeovers()
+        .map(|(labels, it)| (labels, (!it.unknown).then(|| it.lacks_mib.bytes() as f64)));
     let help = "Memory that the other nodes lack for the guests of a lost node";
     gauge(out, "failover_lacking_bytes", help, lacks)
 }

@@ -10,12 +10,14 @@ use serde::{Deserialize, Serialize};
 use crate::report::NextCommand;
 use crate::{Mib, Moment, NodeName, VmId};
 
-pub use facts::{Boot, ClusterFacts, GuestFacts, HaRules, NodeFacts, NodeSize, Usage};
+pub use facts::{
+    Boot, ClusterFacts, Counted, GuestFacts, HaRules, HaState, NodeFacts, NodeSize, Usage,
+};
 pub use more_guests::{MoreGuests, MoreOnNode, NodeMemory};
-pub use offer::{GuestOffer, NodeOffer};
+pub use offer::{GuestOffer, Hookscript, NodeOffer, OwnPeaks};
 
 /// Whether the cluster can lose a node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Failover {
     /// The time of the facts.
     pub at: Moment,
@@ -29,8 +31,23 @@ pub struct Failover {
     pub spare: Option<MoreGuests>,
     /// The number of managed VMs that count in full, because their need has been known for less than a week.
     pub unknown_needs: usize,
+    /// The number of containers that count with their limits, because no agent has a week of data about them.
+    #[serde(default)]
+    pub unknown_containers: usize,
+    /// The settings of the cluster that this version does not understand, each with its file. They make all answers unknown.
+    #[serde(default)]
+    pub not_understood: Vec<String>,
+    /// A value for `crs` in datacenter.cfg with which the HA guests no longer lack memory.
+    #[serde(default)]
+    pub better_crs: Option<String>,
+    /// Whether high availability migrates guests by itself (`ha-auto-rebalance`).
+    #[serde(default)]
+    pub rebalances: bool,
     /// The worst answer as a sentence: for HA guests, or for all guests in a cluster without them.
     pub summary: String,
+    /// Where the guests of each node would start, as sentences.
+    #[serde(default)]
+    pub moves: Vec<String>,
     /// The commands that close the gaps, or narrow them. They work on any node.
     pub next: Vec<NextCommand>,
     /// The guests that count in full, and what is not checked, as sentences. They name no guest.
@@ -102,7 +119,7 @@ pub enum AgentGap {
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum FailoverAnswer {
-    /// At their configured sizes.
+    /// VMs at their configured sizes, and containers at their peaks.
     #[default]
     Yes,
     /// Once managed VMs give way, at the peaks of the last weeks.
@@ -116,6 +133,9 @@ pub enum FailoverAnswer {
 pub struct Takeover {
     /// The answer.
     pub answer: FailoverAnswer,
+    /// Whether the answer is unknown. `answer` is then `no`, because nothing is promised.
+    #[serde(default)]
+    pub unknown: bool,
     /// The number of guests that need another node.
     pub guests: usize,
     /// Their configured memory.
@@ -124,6 +144,15 @@ pub struct Takeover {
     pub lacks_mib: Mib,
     /// The nodes that lack it.
     pub full_nodes: Vec<NodeName>,
+    /// The nodes on which guests would start.
+    #[serde(default)]
+    pub placement: Vec<Arrivals>,
+    /// The guests that an HA rule allows on no other node. They do not change the answer.
+    #[serde(default)]
+    pub stays_down: Vec<VmId>,
+    /// The guests that would not start for another reason. `obstacle` has the first reason.
+    #[serde(default)]
+    pub cannot_start: Vec<VmId>,
     /// A reason for `no` other than the amount of memory.
     pub obstacle: Option<FailoverObstacle>,
     /// The VMs to opt in, to close the gap.
@@ -136,6 +165,29 @@ pub struct Takeover {
     pub text: String,
 }
 
+/// The guests that one node takes over.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Arrivals {
+    /// The node.
+    pub node: NodeName,
+    /// The guests, in the order of their starts.
+    pub guests: Vec<VmId>,
+}
+
+/// Something that a guest needs for its start, and that not every node has.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "snake_case")]
+pub enum LocalResource {
+    /// A disk, a mount point or a CD image.
+    Disk,
+    /// A passed-through device or directory.
+    Device,
+    /// The file of its hookscript.
+    Hookscript,
+}
+
 /// A reason against a takeover other than the amount of memory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "code", rename_all = "snake_case")]
@@ -144,7 +196,7 @@ pub enum FailoverObstacle {
     Quorum,
     /// High availability is disarmed, and recovers no guest.
     Disarmed,
-    /// The rules of high availability, or maintenance, leave no node for a guest.
+    /// All nodes that may take a guest are offline or in maintenance.
     NoNode {
         /// The guest; null if the caller may not see it.
         vmid: Option<VmId>,
@@ -153,6 +205,15 @@ pub enum FailoverObstacle {
     TooFewCpus {
         /// The VM; null if the caller may not see it.
         vmid: Option<VmId>,
+    },
+    /// A guest would get a node on which it cannot start.
+    NotOnNode {
+        /// The guest; null if the caller may not see it.
+        vmid: Option<VmId>,
+        /// What the node does not have.
+        resource: LocalResource,
+        /// The node.
+        node: NodeName,
     },
     /// A node that would get guests does not report its size.
     NoStatus {
@@ -168,6 +229,44 @@ pub enum FailoverObstacle {
     TooFast,
 }
 
+/// The kinds of a `no`. Each is a problem of its own, so that a lasting one does not hide another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FailoverRisk {
+    /// The other nodes lack memory.
+    Memory,
+    /// The other nodes would have no quorum.
+    Quorum,
+    /// A guest would not start.
+    Start,
+}
+
+impl FailoverRisk {
+    /// All kinds.
+    pub const ALL: [Self; 3] = [Self::Memory, Self::Quorum, Self::Start];
+}
+
+impl Takeover {
+    /// Whether the answer is certainly `no`.
+    pub fn fails(&self) -> bool {
+        self.answer == FailoverAnswer::No && !self.unknown
+    }
+
+    /// Whether `risk` is a reason for a `no`. `None` if that is unknown, or was not judged.
+    pub fn has_risk(&self, risk: FailoverRisk) -> Option<bool> {
+        use FailoverObstacle::{Disarmed, Quorum, TooFast};
+        // An answer that has a lack is unknown only because of the containers in it.
+        if self.unknown && (risk == FailoverRisk::Memory || self.lacks_mib == Mib::ZERO) {
+            return None;
+        }
+        match (risk, &self.obstacle) {
+            (FailoverRisk::Quorum, obstacle) => Some(*obstacle == Some(Quorum)),
+            (_, Some(Quorum)) | (FailoverRisk::Memory, Some(Disarmed)) => None,
+            (FailoverRisk::Memory, _) => Some(self.lacks_mib > Mib::ZERO),
+            (FailoverRisk::Start, obstacle) => Some(!matches!(obstacle, None | Some(TooFast))),
+        }
+    }
+}
+
 impl Failover {
     /// The answer that matters for `loss`: for its HA guests, or for all its guests in a cluster without HA guests.
     pub fn main_of<'a>(&self, loss: &'a NodeLoss) -> &'a Takeover {
@@ -175,6 +274,16 @@ impl Failover {
             0 => &loss.all,
             _ => &loss.ha,
         }
+    }
+
+    /// The first node with the worst of the answers that matter. A certain `no` is worse than an unknown answer.
+    pub fn worst(&self) -> Option<(&NodeName, &Takeover)> {
+        let all = self
+            .nodes
+            .iter()
+            .map(|loss| (&loss.node, self.main_of(loss)));
+        all.rev()
+            .max_by_key(|(_, it)| (it.answer, !it.unknown, it.lacks_mib))
     }
 
     /// The worst answer for the HA guests of any node.
@@ -188,10 +297,18 @@ impl Failover {
     pub fn restricted(mut self, sees: impl Fn(VmId) -> bool) -> Self {
         let losses = self.nodes.iter_mut();
         for takeover in losses.flat_map(|loss| [&mut loss.ha, &mut loss.all]) {
-            takeover.opt_in.retain(|vm| sees(*vm));
-            takeover.make_smaller.retain(|vm| sees(*vm));
-            if let Some(FailoverObstacle::NoNode { vmid } | FailoverObstacle::TooFewCpus { vmid }) =
-                &mut takeover.obstacle
+            let placed = takeover.placement.iter_mut().map(|it| &mut it.guests);
+            let advised = [&mut takeover.opt_in, &mut takeover.make_smaller];
+            let down = [&mut takeover.stays_down, &mut takeover.cannot_start];
+            for guests in placed.chain(advised).chain(down) {
+                guests.retain(|vm| sees(*vm));
+            }
+            takeover.placement.retain(|it| !it.guests.is_empty());
+            if let Some(
+                FailoverObstacle::NoNode { vmid }
+                | FailoverObstacle::TooFewCpus { vmid }
+                | FailoverObstacle::NotOnNode { vmid, .. },
+            ) = &mut takeover.obstacle
             {
                 vmid.take_if(|vm| !sees(*vm));
             }

@@ -4,7 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Resource, VmId};
+use super::failover::FailoverRisk;
+use super::{NodeName, Resource, VmId};
 
 /// A problem with a beginning and an end, each reported by one event. The `Display` form is its name in the history and
 /// in the JSON form of events.
@@ -32,7 +33,9 @@ pub enum Problem {
     /// The policy program of a VM does not answer.
     Program(VmId),
     /// The other nodes cannot take the HA guests of a node.
-    Failover,
+    Failover(FailoverRisk),
+    /// Another node has been offline for longer than a reboot takes.
+    NodeOffline(NodeName),
     /// The database of samples cannot be written.
     History,
     /// Proxmox VE does not answer requests for the permissions of API users.
@@ -103,7 +106,10 @@ impl fmt::Display for Problem {
             Self::KeptSmall(vm, resource) => write!(f, "vm-{vm}-{}-reduced", resource.key()),
             Self::Unreadable(vm) => write!(f, "vm-{vm}-unreadable"),
             Self::Program(vm) => write!(f, "vm-{vm}-program"),
-            Self::Failover => f.write_str("failover"),
+            Self::Failover(FailoverRisk::Memory) => f.write_str("failover"),
+            Self::Failover(FailoverRisk::Quorum) => f.write_str("failover-quorum"),
+            Self::Failover(FailoverRisk::Start) => f.write_str("failover-start"),
+            Self::NodeOffline(node) => write!(f, "offline-{node}"),
             Self::History => f.write_str("history"),
             Self::PveApi => f.write_str("pve-api"),
             Self::Pause => f.write_str("pause"),
@@ -134,7 +140,8 @@ impl Problem {
             Self::Quorum
             | Self::Unreadable(_)
             | Self::Program(_)
-            | Self::Failover
+            | Self::Failover(_)
+            | Self::NodeOffline(_)
             | Self::History
             | Self::PveApi
             | Self::Pause
@@ -152,6 +159,9 @@ impl Problem {
         if let Some(name) = word.strip_prefix("notify-") {
             return Some(Self::Channel(name.to_owned()));
         }
+        if let Some(node) = word.strip_prefix("offline-") {
+            return node.parse().ok().map(Self::NodeOffline);
+        }
         let resource = |key: &str| match key {
             "cpu" => Some(Resource::Cpu),
             "memory" => Some(Resource::Memory),
@@ -160,7 +170,9 @@ impl Problem {
         let vm = |id: &str| id.parse::<VmId>().ok();
         match word.split('-').collect::<Vec<_>>()[..] {
             ["quorum"] => Some(Self::Quorum),
-            ["failover"] => Some(Self::Failover),
+            ["failover"] => Some(Self::Failover(FailoverRisk::Memory)),
+            ["failover", "quorum"] => Some(Self::Failover(FailoverRisk::Quorum)),
+            ["failover", "start"] => Some(Self::Failover(FailoverRisk::Start)),
             ["history"] => Some(Self::History),
             ["pve", "api"] => Some(Self::PveApi),
             ["host", key] => Some(Self::HostFull(resource(key)?)),
@@ -223,7 +235,13 @@ mod tests {
             (Problem::NextStart(vm), "vm-101-start"),
             (Problem::Rightsized(vm), "vm-101-rightsized"),
             (Problem::Killed(None), "oom-kill"),
-            (Problem::Failover, "failover"),
+            (Problem::Failover(FailoverRisk::Memory), "failover"),
+            (Problem::Failover(FailoverRisk::Quorum), "failover-quorum"),
+            (Problem::Failover(FailoverRisk::Start), "failover-start"),
+            (
+                Problem::NodeOffline("pve-3".parse().unwrap()),
+                "offline-pve-3",
+            ),
             (Problem::History, "history"),
             (Problem::PveApi, "pve-api"),
             (Problem::Pause, "pause"),

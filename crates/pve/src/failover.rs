@@ -1,12 +1,15 @@
-//! The files of Proxmox VE that decide a failover: the rules of high availability, the votes, and the status of all nodes
-//! and guests.
+//! The files of Proxmox VE that decide a failover: the rules of high availability, the votes, the storages, and the
+//! status of all nodes and guests.
 
 mod broadcasts;
 mod ha;
+mod resources;
+mod sections;
 mod votes;
 
 pub use broadcasts::{Broadcasts, GuestStatus, NodeLoad};
-pub use ha::HaSetup;
+pub use ha::{HaSetup, counted_by_manager};
+pub use resources::Resources;
 pub use votes::Votes;
 
 use vm_autoscale_host::ReadError;
@@ -21,4 +24,9 @@ fn read_optional(layout: &Layout, name: &str) -> Result<String, ReadError> {
         Some(text) => Ok(text),
         None => Ok(read()?.unwrap_or_default()),
     }
+}
+
+/// The name of a `setting` in `file` that this version does not understand.
+fn not_understood(setting: &str, file: &str) -> String {
+    format!("`{}` in {file}", vm_autoscale_model::sanitize(setting, 60))
 }

@@ -63,6 +63,17 @@ impl VcpuThread {
     }
 }
 
+/// The time since the boot of the node.
+///
+/// # Errors
+/// `uptime` under `proc` cannot be read.
+pub fn node_uptime(proc: &Path) -> Result<Duration, ReadError> {
+    let path = proc.join("uptime");
+    let uptime = Uptime::from_read(read_counters(&path)?.as_bytes())
+        .map_err(|error| ReadError::content(&path, error.to_string()))?;
+    Ok(uptime.uptime_duration())
+}
+
 impl QemuProcess {
     /// Finds the process of `vm`; `None` if the VM does not run on this node.
     ///
@@ -152,11 +163,7 @@ impl QemuProcess {
     /// # Errors
     /// When the node's uptime cannot be read.
     pub fn uptime(&self) -> Result<Duration, ReadError> {
-        let path = self.proc.join("uptime");
-        let text = read_counters(&path)?;
-        let uptime = Uptime::from_read(text.as_bytes())
-            .map_err(|error| ReadError::content(&path, error.to_string()))?;
-        Ok(uptime.uptime_duration().saturating_sub(ticks(self.started)))
+        Ok(node_uptime(&self.proc)?.saturating_sub(ticks(self.started)))
     }
 
     /// The threads of the vCPUs, sorted by vCPU number.

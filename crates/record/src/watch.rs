@@ -32,6 +32,8 @@ const SUSTAINED: Duration = Duration::from_secs(60);
 const UNMEASURED: Duration = Duration::from_secs(20);
 /// The time that a VM must miss its owner's size before it is reported. A short backup is no problem.
 const KEPT_SMALL: Duration = Duration::from_secs(600);
+/// The time that a node gets after its boot to join the cluster.
+const JOINS_WITHIN: Duration = Duration::from_secs(180);
 /// If a problem returns within this time after its end, it counts as recurring. A recurring problem ends only after it
 /// was absent for as long.
 const RECURRENCE_WINDOW: Duration = Duration::from_secs(3600);
@@ -83,6 +85,8 @@ pub struct ProblemTracker {
     report: Option<Arc<NeedReport>>,
     /// Whether the cluster was seen without quorum since [`Problem::Quorum`] began. Otherwise /etc/pve was unreadable.
     has_lost_quorum: bool,
+    /// The time at which the node booted.
+    booted: Option<Moment>,
     /// The time of the last evaluation.
     evaluated: Moment,
 }
@@ -108,6 +112,11 @@ impl ProblemTracker {
             Some(why) => self.noted.insert(problem, why),
             None => self.noted.remove(&problem),
         };
+    }
+
+    /// Stores the time at which the node booted.
+    pub fn note_boot(&mut self, at: Moment) {
+        self.booted = Some(at);
     }
 
     /// Stores the present verdicts about the guests of this node.
@@ -175,6 +184,7 @@ impl ProblemTracker {
 
         // Report each problem once, after it has lasted long enough.
         let is_paused = snapshot.cluster.pause.is_some();
+        let is_joining = self.booted.is_some_and(|at| now.since(at) < JOINS_WITHIN);
         for (what, (vm, kind)) in found {
             // A guest problem can turn into a node problem.
             if let (None, Some(problem)) = (&vm, self.problems.get_mut(&what)) {
@@ -182,6 +192,7 @@ impl ProblemTracker {
             }
             let delay = match may_be_booting(&what, snapshot) {
                 true => VmView::LONGEST_BOOT,
+                false if is_joining && what == Problem::Quorum => JOINS_WITHIN,
                 // Only the admin can end a pause, and the guest can lose a program within seconds.
                 false if is_paused && matches!(what, Problem::KeptSmall(_, Resource::Memory)) => {
                     Duration::ZERO
@@ -265,9 +276,15 @@ impl ProblemTracker {
         events
     }
 
-    /// The problems that were reported and have not ended.
+    /// Whether `problem` was reported and has not ended.
+    pub fn is_reported(&self, problem: &Problem) -> bool {
+        self.problems.get(problem).is_some_and(|it| it.reported)
+    }
+
+    /// The problems that were reported and have not ended. Another node can be off on purpose, so that is only an event.
     pub fn lasting_problems(&self) -> Vec<LastingProblem> {
         let reported = self.problems.iter().filter(|(_, problem)| problem.reported);
+        let reported = reported.filter(|(what, _)| !matches!(what, Problem::NodeOffline(_)));
         let lasting = |(what, problem): (&Problem, &Ongoing)| LastingProblem {
             what: what.to_string(),
             vm: problem.vm.as_ref().map(|vm| vm.id),

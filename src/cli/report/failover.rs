@@ -76,12 +76,13 @@ fn table(failover: &Failover) -> String {
 
 fn cell(takeover: &Takeover, width: usize) -> String {
     let style = match takeover.answer {
+        _ if takeover.unknown => AnsiColor::Yellow.on_default(),
         FailoverAnswer::Yes if takeover.guests == 0 => return format!("{:<width$}", "none"),
         FailoverAnswer::Yes => AnsiColor::Green.on_default(),
         FailoverAnswer::WithAgent => AnsiColor::Cyan.on_default(),
         FailoverAnswer::No => AnsiColor::Red.on_default().bold(),
     };
-    format!("{style}{:<width$}{style:#}", takeover.answer.words())
+    format!("{style}{:<width$}{style:#}", takeover.words())
 }
 
 fn remarks(failover: &Failover) -> String {
@@ -90,8 +91,9 @@ fn remarks(failover: &Failover) -> String {
         .iter()
         .map(|it| format!("{}:\n  {}\n", it.effect, it.command));
     failover
-        .notes
+        .moves
         .iter()
+        .chain(&failover.notes)
         .map(|note| wrapped(note))
         .chain(next)
         .collect()

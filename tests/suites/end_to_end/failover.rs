@@ -6,12 +6,18 @@
     reason = "what fails here fails the test"
 )]
 
+use std::time::Duration;
+
 use crate::support;
 
 use nix::sys::signal::Signal;
+use serde_json::{Value, json};
 use support::command::Command;
 use support::scenario::{Curve, OtherSpec, Ramp, Scenario};
 use support::{Node, Vm, eventually};
+use vm_autoscale_history::{FILE, Recorder, Sample};
+use vm_autoscale_host::clock;
+use vm_autoscale_model::Mib;
 
 const RESOURCES: &str = "etc/pve/ha/resources.cfg";
 
@@ -150,7 +156,8 @@ fn a_node_that_cannot_be_lost_shows_in_the_report_and_the_metrics_and_is_one_war
         "pve1  no              no          too few CPUs for guest 101\n",
         "pve2  none            none\n",
         "No more guest of ",
-        "Not checked: storage",
+        "HA guests of pve1: 101 cannot start.",
+        "Not checked: networks",
     ] {
         assert!(report.contains(line), "{line}: {report}");
     }
@@ -166,15 +173,88 @@ fn a_node_that_cannot_be_lost_shows_in_the_report_and_the_metrics_and_is_one_war
         "etc/pve/nodes/pve1/qemu-server/101.conf",
         "cores: 2\nmemory: 4096\n",
     );
-    daemon.says("the cluster can lose a node again");
+    daemon.says("the HA guests can start on another node again");
     assert!(metrics().contains(&metric("yes")), "{}", metrics());
     let events = node.agent(["history", "--output-format", "json"]).json();
-    let is_warning =
-        |it: &&serde_json::Value| it["event"] == "degraded" && it["what"] == "failover";
+    let is_warning = |it: &&Value| it["event"] == "degraded" && it["what"] == "failover-start";
     assert_eq!(
         events.as_array().unwrap().iter().filter(is_warning).count(),
         1,
         "{events}"
     );
     assert!(daemon.stop().success());
+}
+
+const REPORT: &str = "etc/pve/vm-autoscale/nodes/pve1.json";
+
+fn own_report(node: &Node) -> Value {
+    let text = std::fs::read(node.path(REPORT)).unwrap_or_default();
+    serde_json::from_slice(&text).unwrap_or_default()
+}
+
+#[test]
+fn the_advice_to_make_guests_smaller_respects_minimums_and_exclusions() {
+    let sizes = [(101, 24), (102, 24), (103, 14)];
+    let vms = sizes.map(|(id, gib)| {
+        let tag = if id == 102 { "no-autoscale" } else { "web" };
+        Vm::new(id)
+            .cores(2)
+            .memory(gib << 10)
+            .without("balloon")
+            .tags(tag)
+            .uses_memory(1000.0)
+    });
+    let node = Node::shaped(beside_a_smaller_one(15 * 1024), vms);
+    node.write("etc/pve/corosync.conf", "quorum {\n two_node: 1\n}\n");
+    node.write_config("profiles: {default: {memory: {min: 14GiB}}}\n");
+    let samples = sizes.map(|(id, gib)| {
+        Sample::from_amounts(
+            id.try_into().unwrap(),
+            Some([0.3, 2.0]),
+            Some([1000.0, Mib::gib(gib).as_f64()]),
+            0.0,
+        )
+    });
+    let (now, minute) = (clock::now(), Duration::from_secs(60));
+    for part in Vec::from_iter((1..8 * 1440).rev()).chunks(50) {
+        let mut recorder = Recorder::start(node.path("var/lib/vm-autoscale").join(FILE)).unwrap();
+        for ago in part {
+            recorder.record(now - minute * *ago, &samples, minute * 2, Mib::gib(1));
+        }
+        crate::history::finish_writing(&mut recorder, now);
+    }
+    let daemon = node.daemon();
+    let recommended = || own_report(&node)["offer"]["guests"][0]["recommended"].clone();
+    eventually("the agent shares a size", || !recommended().is_null());
+    assert_eq!(recommended(), 14 * 1024);
+    let report = node
+        .agent(["report", "--cluster", "--output-format", "json"])
+        .json();
+    let all = &report["failover"]["nodes"][0]["all"];
+    assert_eq!(all["make_smaller"], json!([101]), "{all}");
+    assert!(daemon.stop().success());
+}
+
+#[test]
+fn the_peak_of_the_nodes_own_use_outlives_the_agent() {
+    let kept = |own_use: u64, earlier: Option<Value>| {
+        let shape = |scenario: &mut Scenario| {
+            beside_a_smaller_one(8 * 1024)(scenario);
+            scenario.node.base_memory_mib = own_use << 10;
+        };
+        let node = Node::shaped(shape, [Vm::new(101).memory(8192).uses_memory(3000.0)]);
+        node.write_config("check_interval: 1s\n");
+        if let Some(mut report) = earlier {
+            report["offer"]["kept"] = Value::from(0);
+            node.write(REPORT, &report.to_string());
+        }
+        let daemon = node.daemon();
+        let kept = || own_report(&node)["offer"]["kept"].as_u64().unwrap_or(0);
+        eventually("the agent has measured its node", || kept() > 0);
+        assert!(daemon.stop().success());
+        (kept() >> 10, own_report(&node))
+    };
+    // Of the 26 GiB, 4 are page cache that the node can drop. The reserve is 2 GiB.
+    let (at_peak, report) = kept(26, None);
+    assert_eq!((at_peak, kept(6, Some(report)).0), (24, 24));
 }

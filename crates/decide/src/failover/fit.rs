@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 
 use vm_autoscale_model::failover::{Boot, FailoverAnswer, GuestFacts, Takeover};
-use vm_autoscale_model::{Amount, GuestKind, Mib, least_after_one_cut, sufficient_size};
+use vm_autoscale_model::{Amount, GuestKind, Mib, sufficient_size};
 
 /// The memory of a QEMU process beside that of its guest.
 const QEMU: Mib = Mib(192);
@@ -29,7 +29,7 @@ const AT_A_TIME: f64 = 4.0;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Share<'a> {
     pub(super) guest: &'a GuestFacts,
-    /// At its configured size.
+    /// A VM at its configured size, and a container at its peak with headroom.
     pub(super) size: Mib,
     /// After it has given way.
     pub(super) least: Mib,
@@ -55,8 +55,18 @@ impl<'a> Share<'a> {
         Self::new(guest, guest.next_size, boot, has_agent)
     }
 
+    /// The share of an arrival whose hookscript frees its memory first.
+    pub(super) fn after_making_room(self) -> Self {
+        Self {
+            boot: Boot::MakesRoom,
+            ..self
+        }
+    }
+
     fn new(guest: &'a GuestFacts, size: Mib, boot: Boot, has_agent: bool) -> Self {
-        let size = size + overhead(guest);
+        // A container occupies only what it uses, and the node can drop its page cache.
+        let at_peak = sufficient(guest).filter(|_| guest.kind == GuestKind::Lxc);
+        let size = at_peak.map_or(size, |it| it.min(size)) + overhead(guest);
         let in_full = Self {
             guest,
             size,
@@ -70,17 +80,18 @@ impl<'a> Share<'a> {
 
     /// The share if the guest is managed; `None` if it cannot give way on this node.
     fn giving_way(self) -> Option<Self> {
-        let least = self.guest.least.filter(|_| self.has_agent)? + overhead(self.guest);
+        // Windows takes all its memory back at each reboot.
+        let stays_reclaimed = self.has_agent && !matches!(self.guest.boot, Boot::Sudden(_));
+        let least = self.guest.least.filter(|_| stays_reclaimed)? + overhead(self.guest);
         Some(Self {
             least: least.min(self.size),
             ..self
         })
     }
 
-    /// The share after one `rightsize`; `None` if the size is unknown or no smaller, and for a container.
+    /// The share after one `rightsize`; `None` if that would not reduce it.
     fn made_smaller(self) -> Option<Self> {
-        let size = sufficient(self.guest).filter(|_| self.guest.kind == GuestKind::Qemu)?;
-        let size = size.max(least_after_one_cut(self.guest.size)) + overhead(self.guest);
+        let size = self.guest.recommended? + overhead(self.guest);
         (size < self.size).then(|| Self {
             size,
             least: self.least.min(size),

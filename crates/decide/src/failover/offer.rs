@@ -3,11 +3,12 @@
 //! What ends by itself within minutes, such as a cool-down, a backup lock or a running change, does not count here.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use vm_autoscale_model::failover::GuestOffer;
 use vm_autoscale_model::{
-    GuestKind, Hint, Hold, Limits, MemoryMethod, Mib, Mode, OwnerSettings, PolicyKind, Resource,
-    Selection, Settings, Size, Snapshot, VmSettings, VmView, Window, memory_margin,
+    GuestKind, Hint, Hold, Limits, MemoryMethod, Mib, Mode, Moment, OwnerSettings, PolicyKind,
+    Resource, Selection, Settings, Size, Snapshot, VmSettings, VmView, Window, memory_margin,
 };
 
 use crate::learned::{HandHold, Learned};
@@ -15,6 +16,8 @@ use crate::{gates, levers, watchdog};
 
 /// The step of the result, so that a slowly rising peak does not change it often.
 const STEP: Mib = Mib(128);
+/// A balloon counts for this long after it last worked, so that a late reading or a guest's reboot changes no answer.
+const TRUSTED_FOR: Duration = Duration::from_secs(300);
 
 /// The size down to which a VM with a working balloon gives way at `peak`, at any time of its schedule. `None` if its
 /// settings do not let it.
@@ -55,10 +58,12 @@ fn least_size_with(own: &VmSettings, owner: &OwnerSettings, peak: Mib) -> Option
     (lends && !is_capped).then(|| Mib(least.0.div_ceil(STEP.0).saturating_mul(STEP.0)))
 }
 
-/// The offer of a managed guest whose highest need of the last weeks is `peak`.
+/// The offer of a managed guest whose highest need of the last weeks is `peak`. The caller keeps `last_worked`, the last
+/// time at which its balloon worked.
 pub fn offer_of_managed(
     vm: &VmView,
     peak: Option<Mib>,
+    last_worked: &mut Option<Moment>,
     snapshot: &Snapshot,
     learned: &Learned,
     settings: &Settings,
@@ -74,13 +79,19 @@ pub fn offer_of_managed(
         let least = least_size(&own, &vm.owner_settings, peak)?
             .max(watchdog::least_size(vm, peak))
             .max(hinted.unwrap_or_default());
-        can_give_way(vm, &own, snapshot, learned, settings).then_some(least)
+        if can_give_way(vm, &own, snapshot, learned, settings) {
+            *last_worked = Some(snapshot.at);
+        }
+        last_worked
+            .is_some_and(|at| (at..at + TRUSTED_FOR).contains(&snapshot.at))
+            .then_some(least)
     };
     GuestOffer {
         vmid: vm.id,
         owners: Some(vm.owner_settings.most_memory()),
         peak,
         least: peak.and_then(least),
+        recommended: None,
     }
 }
 

@@ -1,33 +1,19 @@
 //! The node that each guest of a lost node gets.
 //!
-//! High availability never asks whether a guest fits. It recovers the guests in the order of their names, and gives each
-//! to the best of the nodes that its rules prefer (pve-ha-manager: Manager.pm: select_service_node).
+//! High availability recovers the guests in the order of their names, also the stopped ones. A VM that does not start for
+//! lack of CPUs moves on in a later round, when all others have their nodes (pve-ha-manager: Manager.pm: manage,
+//! next_state_started). That move is a migration, so nothing relies on it for a guest that lacks a disk or a device.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 use vm_autoscale_model::failover::{
-    AgentGap, FailoverObstacle, GuestFacts, HaRules, Scheduler, Usage,
+    AgentGap, Counted, FailoverObstacle, GuestFacts, HaRules, HaState, NodeFacts,
 };
 use vm_autoscale_model::{GuestKind, Mib, VmId};
 
 use super::Cluster;
 use super::fit::Share;
-
-/// The weights of the mean and the highest CPU load, and of the same for memory (proxmox-resource-scheduling:
-/// PveTopsisAlternative).
-const WEIGHTS: [f64; 4] = [1.0, 2.0, 5.0, 10.0];
-/// Scores that differ by less are equal.
-const ROUNDING: f64 = 1e-9;
-
-/// The guests that the schedulers `basic` and `static` count on a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Counted {
-    /// Since pve-ha-manager 5.1.2.
-    AllGuests,
-    /// Before that.
-    HaGuests,
-}
+use super::manager::Manager;
 
 /// The new nodes of the guests.
 #[derive(Debug, Clone)]
@@ -37,6 +23,9 @@ pub(super) struct Placement<'a> {
     pub(super) arrivals: Vec<Vec<Share<'a>>>,
     /// The reason why the first guest without a node has none.
     pub(super) obstacle: Option<FailoverObstacle>,
+    pub(super) cannot_start: Vec<VmId>,
+    /// The guests that their rules allow on no other node.
+    pub(super) stays_down: Vec<VmId>,
 }
 
 impl<'a> Placement<'a> {
@@ -51,17 +40,43 @@ impl<'a> Placement<'a> {
             lost,
             arrivals: vec![Vec::new(); cluster.guests.len()],
             obstacle: None,
+            cannot_start: Vec::new(),
+            stays_down: Vec::new(),
         };
-        let mut manager = Manager::new(cluster, lost, counted);
-        let mut guests = homeless.to_vec();
+        let nodes = &cluster.facts.nodes;
+        let stopped = cluster.idle.iter().filter(|(guest, node)| {
+            guest.state() == HaState::Stopped && (*node == lost || !nodes[*node].online)
+        });
+        let guests = homeless.iter().chain(stopped);
+        let mut waiting = Vec::from_iter(
+            guests.filter_map(|&(it, from)| Some((it, from, it.ha.as_ref()?, Vec::new()))),
+        );
         // `ct:200` comes before `vm:1000`, and that before `vm:101`.
-        guests.sort_by_cached_key(|(it, _)| (it.kind == GuestKind::Qemu, it.id.to_string()));
-        for (guest, from) in guests {
-            match guest.ha.as_ref().map(|rules| manager.recover(guest, rules)) {
-                Some(Ok(to)) => placement.add(cluster, (guest, from), to),
-                Some(Err(obstacle)) => _ = placement.obstacle.get_or_insert(obstacle),
-                None => {}
+        waiting.sort_by_cached_key(|(it, ..)| (it.kind == GuestKind::Qemu, it.id.to_string()));
+        let mut manager = Manager::new(cluster, lost, counted);
+        while !waiting.is_empty() {
+            for (guest, from, rules, mut tried) in std::mem::take(&mut waiting) {
+                let (vmid, choice) = (Some(guest.id), manager.place(guest, from, rules, &tried));
+                match choice.map(|to| (to, refusal(guest, &nodes[to]))) {
+                    _ if rules.state == HaState::Stopped => {}
+                    Some((to, None)) => placement.add(cluster, (guest, from), to),
+                    Some((to, Some(FailoverObstacle::TooFewCpus { .. })))
+                        if tried.len() < rules.relocations as usize =>
+                    {
+                        tried.push(to);
+                        waiting.push((guest, from, rules, tried));
+                    }
+                    Some((_, Some(obstacle))) => placement.refuse(guest, obstacle),
+                    None if !tried.is_empty() => {
+                        placement.refuse(guest, FailoverObstacle::TooFewCpus { vmid })
+                    }
+                    None if are_its_nodes_away(cluster, lost, from, rules) => {
+                        placement.refuse(guest, FailoverObstacle::NoNode { vmid })
+                    }
+                    None => placement.stays_down.push(guest.id),
+                }
             }
+            manager.end_round();
         }
         placement
     }
@@ -78,17 +93,17 @@ impl<'a> Placement<'a> {
             let size = cluster.facts.nodes[node].size?;
             let all = cluster.shares[node].iter().chain(&self.arrivals[node]);
             let left = size.for_guests.as_f64() - all.map(taken).sum::<Mib>().as_f64();
-            Some((node, size.cpus, left))
+            Some((node, left))
         };
         let mut rooms = Vec::from_iter(cluster.survivors(self.lost).filter_map(room_of));
-        let has_nodes = !rooms.is_empty();
         let mut guests = Vec::from_iter(homeless.iter().filter(|(guest, _)| guest.ha.is_none()));
         guests.sort_by_key(|(guest, _)| Reverse(taken(&Share::arrival(guest, true))));
         for &(guest, from) in guests {
+            let refusal_of = |node: usize| refusal(guest, &cluster.facts.nodes[node]);
             let after = rooms
                 .iter_mut()
-                .filter(|(_, cpus, _)| *cpus >= guest.least_cpus);
-            let after = after.map(|(node, _, left)| {
+                .filter(|(node, _)| refusal_of(*node).is_none());
+            let after = after.map(|(node, left)| {
                 let share = taken(&arrival(cluster, (guest, from), *node));
                 (*node, *left - share.as_f64(), left)
             });
@@ -101,13 +116,18 @@ impl<'a> Placement<'a> {
                     *left = after;
                     self.add(cluster, (guest, from), node);
                 }
-                None if has_nodes => {
-                    (self.obstacle).get_or_insert(FailoverObstacle::TooFewCpus { vmid });
+                None => {
+                    let why = cluster.survivors(self.lost).find_map(refusal_of);
+                    self.refuse(guest, why.unwrap_or(FailoverObstacle::NoNode { vmid }));
                 }
-                None => _ = (self.obstacle).get_or_insert(FailoverObstacle::NoNode { vmid }),
             }
         }
         self
+    }
+
+    fn refuse(&mut self, guest: &GuestFacts, why: FailoverObstacle) {
+        self.obstacle.get_or_insert(why);
+        self.cannot_start.push(guest.id);
     }
 
     fn add(&mut self, cluster: &Cluster<'a>, guest: (&'a GuestFacts, usize), to: usize) {
@@ -128,176 +148,38 @@ fn arrival<'a>(
     (guest, from): (&'a GuestFacts, usize),
     to: usize,
 ) -> Share<'a> {
-    let [from, to] = [from, to].map(|node| &cluster.facts.nodes[node].agent);
-    Share::arrival(guest, to.is_ok() && from == to)
-}
-
-/// A node as the scheduler sees it.
-#[derive(Debug, Clone, Copy)]
-struct Candidate {
-    node: usize,
-    guests: usize,
-    /// The used and the whole CPU and memory.
-    used: [f64; 2],
-    whole: [f64; 2],
-}
-
-impl Candidate {
-    fn with(mut self, usage: Usage) -> Self {
-        self.guests += 1;
-        self.used[0] += if usage.cores == 0.0 {
-            self.whole[0]
-        } else {
-            usage.cores
-        };
-        self.used[1] += usage.memory.as_f64();
-        self
-    }
-
-    fn loads(&self) -> [f64; 2] {
-        [0, 1].map(|resource| self.used[resource] / self.whole[resource])
+    let [from, to] = [from, to].map(|node| &cluster.facts.nodes[node]);
+    let share = Share::arrival(guest, to.agent.is_ok() && from.agent == to.agent);
+    match guest.makes_room_on.contains(&to.name) {
+        true => share.after_making_room(),
+        false => share,
     }
 }
 
-/// The manager of high availability during one recovery.
-struct Manager<'c, 'a> {
-    cluster: &'c Cluster<'a>,
-    scheduler: Scheduler,
-    /// The online nodes, by name.
-    candidates: Vec<Candidate>,
-    /// The guests that it has recovered so far, with their nodes.
-    recovered: BTreeMap<VmId, usize>,
+/// Whether `rules` allow other nodes than `from`, but none of them can get guests now.
+fn are_its_nodes_away(cluster: &Cluster<'_>, lost: usize, from: usize, rules: &HaRules) -> bool {
+    let nodes = &cluster.facts.nodes;
+    let is_allowed =
+        |at: usize| at != from && (!rules.is_strict || rules.nodes.contains_key(&nodes[at].name));
+    (0..nodes.len()).any(is_allowed) && !cluster.survivors(lost).any(is_allowed)
 }
 
-impl<'c, 'a> Manager<'c, 'a> {
-    fn new(cluster: &'c Cluster<'a>, lost: usize, counted: Counted) -> Self {
-        let facts = cluster.facts;
-        let candidate = |node: usize| {
-            let size = facts.nodes[node].size;
-            let empty = Candidate {
-                node,
-                guests: 0,
-                used: [0.0; 2],
-                whole: size.map_or([1.0; 2], |it| [it.cpus.into(), it.memory.as_f64()]),
-            };
-            let guests = cluster.guests[node].iter();
-            let guests = guests.filter(|it| counted == Counted::AllGuests || it.ha.is_some());
-            let mut candidate = guests.fold(empty, |sum, guest| sum.with(guest.scheduled));
-            if let Some(size) = size.filter(|_| facts.scheduler == Scheduler::Dynamic) {
-                candidate.used = [size.used.cores, size.used.memory.as_f64()];
-            }
-            candidate
-        };
-        // Without the size of each node, the manager falls back to `basic`.
-        let knows_sizes = cluster
-            .survivors(lost)
-            .all(|node| facts.nodes[node].size.is_some());
-        Self {
-            cluster,
-            scheduler: if knows_sizes {
-                facts.scheduler
-            } else {
-                Scheduler::Basic
-            },
-            candidates: cluster.survivors(lost).map(candidate).collect(),
-            recovered: BTreeMap::new(),
+/// The reason why `guest` does not start on `node`.
+fn refusal(guest: &GuestFacts, node: &NodeFacts) -> Option<FailoverObstacle> {
+    let (vmid, name) = (Some(guest.id), &node.name);
+    let missing = guest
+        .resources
+        .iter()
+        .find(|(_, nodes)| !nodes.contains(name));
+    match (missing, node.size) {
+        (Some(&(resource, _)), _) => Some(FailoverObstacle::NotOnNode {
+            vmid,
+            resource,
+            node: name.clone(),
+        }),
+        (None, None) => Some(FailoverObstacle::NoStatus { node: name.clone() }),
+        (None, Some(size)) => {
+            (size.cpus < guest.least_cpus).then_some(FailoverObstacle::TooFewCpus { vmid })
         }
     }
-
-    /// Chooses the node of `guest`. If QEMU refuses to start there, the manager tries the next one.
-    fn recover(&mut self, guest: &GuestFacts, rules: &HaRules) -> Result<usize, FailoverObstacle> {
-        let (vmid, scores) = (Some(guest.id), self.scores(guest.scheduled));
-        let mut allowed = self.allowed(rules);
-        let mut obstacle = FailoverObstacle::NoNode { vmid };
-        for _ in 0..=rules.relocations {
-            let better = |a: usize, b: usize| {
-                if scores[b] > scores[a] + ROUNDING {
-                    b
-                } else {
-                    a
-                }
-            };
-            let Some(best) = allowed.iter().copied().reduce(better) else {
-                break;
-            };
-            let candidate = &mut self.candidates[best];
-            let node = &self.cluster.facts.nodes[candidate.node];
-            let Some(size) = node.size else {
-                let node = node.name.clone();
-                return Err(FailoverObstacle::NoStatus { node });
-            };
-            if size.cpus >= guest.least_cpus {
-                *candidate = candidate.with(guest.scheduled);
-                self.recovered.insert(guest.id, candidate.node);
-                return Ok(candidate.node);
-            }
-            obstacle = FailoverObstacle::TooFewCpus { vmid };
-            allowed.retain(|place| *place != best);
-        }
-        Err(obstacle)
-    }
-
-    /// The places in `candidates` among which the scores decide.
-    fn allowed(&self, rules: &HaRules) -> Vec<usize> {
-        let node = |place: &usize| self.candidates[*place].node;
-        let priority = |place: &usize| rules.nodes.get(&self.cluster.facts.nodes[node(place)].name);
-        let mut allowed = Vec::from_iter(0..self.candidates.len());
-        let highest = allowed.iter().map(priority).max().flatten();
-        allowed
-            .retain(|place| priority(place) == highest && (highest.is_some() || !rules.is_strict));
-
-        let node_of = |vm: &VmId| (self.recovered.get(vm)).or(self.cluster.ha_nodes.get(vm));
-        let is_on = |vm: &VmId, place: &usize| node_of(vm) == Some(&node(place));
-        allowed.retain(|place| !rules.apart.iter().any(|vm| is_on(vm, place)));
-        let peers = |place: &usize| rules.together.iter().filter(|vm| is_on(vm, place)).count();
-        let most = allowed.iter().map(peers).max().unwrap_or_default();
-        allowed.retain(|place| peers(place) == most);
-        allowed
-    }
-
-    /// The score of each candidate for a guest of this size; higher is better.
-    fn scores(&self, guest: Usage) -> Vec<f64> {
-        if self.scheduler == Scheduler::Basic {
-            return Vec::from_iter(self.candidates.iter().map(|it| -(it.guests as f64)));
-        }
-        let count = self.candidates.len() as f64;
-        let loads = || self.candidates.iter().map(Candidate::loads);
-        let squares = [0, 1].map(|resource| loads().map(|it| it[resource].powi(2)).sum::<f64>());
-        let highest = [0, 1].map(|resource| loads().map(|it| it[resource]).fold(0.0, f64::max));
-        let criteria = |candidate: &Candidate| {
-            let (before, after) = (candidate.loads(), candidate.with(guest).loads());
-            let [cpu, memory] = [0, 1].map(|it| {
-                let squares = squares[it] - before[it].powi(2) + after[it].powi(2);
-                [(squares / count).sqrt(), highest[it].max(after[it])]
-            });
-            [cpu[0], cpu[1], memory[0], memory[1]].map(|load| 1.0 + load)
-        };
-        topsis(&Vec::from_iter(self.candidates.iter().map(criteria)))
-    }
-}
-
-/// Scores each row by its distance from the worst values of all columns, relative to that from the best (TOPSIS). Low
-/// values are good.
-fn topsis(rows: &[[f64; 4]]) -> Vec<f64> {
-    let columns = [0, 1, 2, 3].map(|column| {
-        let values = || rows.iter().map(|row| row[column]);
-        let scale = WEIGHTS[column] / values().map(|it| it * it).sum::<f64>().sqrt();
-        (
-            scale,
-            values().fold(f64::MAX, f64::min),
-            values().fold(0.0, f64::max),
-        )
-    });
-    let score = |row: &[f64; 4]| {
-        let (mut to_best, mut to_worst) = (0.0, 0.0);
-        for (value, (scale, best, worst)) in row.iter().zip(columns) {
-            to_best += ((value - best) * scale).powi(2);
-            to_worst += ((value - worst) * scale).powi(2);
-        }
-        match f64::sqrt(to_best) + f64::sqrt(to_worst) {
-            both if both > ROUNDING => f64::sqrt(to_worst) / both,
-            _ => 0.0,
-        }
-    };
-    rows.iter().map(score).collect()
 }

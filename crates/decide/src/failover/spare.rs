@@ -1,9 +1,7 @@
 //! The new guests with which a cluster with HA guests can still lose any node.
 
-use vm_autoscale_model::failover::{
-    Boot, FailoverAnswer, GuestFacts, HaRules, MoreGuests, MoreOnNode, Usage,
-};
-use vm_autoscale_model::{GuestKind, Mib, NodeName, VmId};
+use vm_autoscale_model::failover::{FailoverAnswer, GuestFacts, HaRules, MoreGuests, MoreOnNode};
+use vm_autoscale_model::{Mib, VmId};
 
 use super::fit::{Share, sufficient};
 use super::{Cluster, Scope};
@@ -17,8 +15,14 @@ const FIRST_ID: u32 = 999_990_000;
 pub(super) fn spare(cluster: &Cluster<'_>) -> Option<MoreGuests> {
     let facts = cluster.facts;
     let size = |it: &GuestFacts| sufficient(it).map_or(it.size, |size| size.min(it.size));
-    let each = MoreGuests::typical_size(facts.guests.iter().map(|it| (it.kind, size(it))));
-    let each = each.filter(|_| !cluster.ha_nodes.is_empty())?;
+    let each = MoreGuests::typical_size(
+        cluster
+            .guests
+            .iter()
+            .flatten()
+            .map(|it| (it.kind, size(it))),
+    );
+    let each = each.filter(|_| cluster.ha_guests > 0)?;
 
     let new = new_guests(cluster, each);
     let survives = |count: &usize| {
@@ -51,30 +55,12 @@ fn new_guests(cluster: &Cluster<'_>, each: Mib) -> Vec<GuestFacts> {
     let ids = (FIRST_ID..FIRST_ID + MOST).filter_map(|id| VmId::try_from(id).ok());
     let place = |id: VmId| {
         let (node, room) = rooms.iter_mut().rev().max_by_key(|(_, room)| *room)?;
-        let guest = new_guest(id, node, each);
+        let guest = GuestFacts {
+            ha: Some(HaRules::default()),
+            ..GuestFacts::new(id, (*node).clone(), each)
+        };
         *room = Mib(room.0.checked_sub(Share::resident(&guest, false).size.0)?);
         Some(guest)
     };
     ids.map_while(place).collect()
-}
-
-fn new_guest(id: VmId, node: &NodeName, size: Mib) -> GuestFacts {
-    GuestFacts {
-        id,
-        kind: GuestKind::Qemu,
-        node: node.clone(),
-        size,
-        next_size: size,
-        starts_reduced: false,
-        boot: Boot::Gradual,
-        least_cpus: 1,
-        scheduled: Usage {
-            cores: 1.0,
-            memory: size,
-        },
-        managed: false,
-        peak: None,
-        least: None,
-        ha: Some(HaRules::default()),
-    }
 }

@@ -1,8 +1,8 @@
 use std::collections::BTreeSet;
 
 use vm_autoscale_fixture as fixture;
-use vm_autoscale_model::failover::{AgentGap, Boot, HaRules, NodeSize, Usage};
-use vm_autoscale_model::{Mib, Mode, NodeName, PolicyKind, Settings, VmSettings, VmView};
+use vm_autoscale_model::failover::{AgentGap, Boot, FailoverRisk, HaRules, NodeSize, Usage};
+use vm_autoscale_model::{Mode, NodeName, PolicyKind, Settings, VmSettings, VmView};
 
 use super::*;
 use crate::Learned;
@@ -44,25 +44,19 @@ fn cluster(count: u32) -> ClusterFacts {
 fn guest(vm: u32, gib: u64) -> GuestFacts {
     let size = Mib::gib(gib);
     GuestFacts {
-        id: id(vm),
-        kind: GuestKind::Qemu,
-        node: name(vm.to_string()[..1].parse().unwrap()),
-        size,
-        next_size: size,
-        starts_reduced: false,
-        boot: Boot::Gradual,
         least_cpus: 4,
         scheduled: Usage {
             cores: 4.0,
             memory: size,
         },
-        managed: false,
         peak: Some(Mib::gib(2)),
         least: Some(Mib(2560)),
+        recommended: Some(Mib(size.0 / 2).max(Mib::gib(3))),
         ha: Some(HaRules {
             relocations: 1,
             ..HaRules::default()
         }),
+        ..GuestFacts::new(id(vm), name(vm.to_string()[..1].parse().unwrap()), size)
     }
 }
 
@@ -141,6 +135,12 @@ fn guests_that_cannot_give_way_are_to_be_made_smaller() {
         (No, 0, 8)
     );
     assert_eq!(answer.still_lacks_mib, Mib::ZERO);
+    facts.guests.iter_mut().for_each(|it| it.recommended = None);
+    assert_eq!(
+        failover(&facts).next,
+        [],
+        "a peak alone is no reason for a cut"
+    );
     facts.guests.iter_mut().for_each(|it| it.peak = None);
     let failover = failover(&facts);
     assert_eq!((failover.next.len(), failover.unknown_needs), (0, 18));
@@ -198,9 +198,24 @@ fn windows_needs_free_memory_or_the_hookscript() {
         (answer.answer, answer.obstacle),
         (No, Some(FailoverObstacle::TooFast))
     );
-    for boot in [Boot::MakesRoom, Boot::Gradual] {
-        facts.guests[0].boot = boot;
+    for (node, answer) in [(3, No), (2, WithAgent)] {
+        facts.guests[0].makes_room_on = [name(node)].into();
+        assert_eq!(first(&facts).answer, answer);
+    }
+    facts.guests[0].makes_room_on.clear();
+    facts.guests[0].boot = Boot::Gradual;
+    assert_eq!(first(&facts).answer, WithAgent);
+}
+
+#[test]
+fn memory_that_is_reclaimed_from_windows_admits_no_failover() {
+    for windows in [0, 1] {
+        let mut facts = with([guest(101, 16), guest(201, 46), guest(301, 46)]);
+        facts.guests[0].makes_room_on = [name(2)].into();
+        facts.guests[windows].managed = true;
         assert_eq!(first(&facts).answer, WithAgent);
+        facts.guests[windows].boot = Boot::Sudden(facts.guests[windows].size);
+        assert_eq!(first(&facts).text, "no: 2.5 GiB lacking on pve2");
     }
 }
 
@@ -272,12 +287,29 @@ fn the_rules_come_before_the_scheduler() {
         [vec![104], vec![101, 102, 103]]
     );
 
-    let strict = with([ruled(101, |it| {
+    let mut strict = with([ruled(101, |it| {
         (it.nodes, it.is_strict) = ([(name(1), 0)].into(), true)
     })]);
+    let names_it = |facts: &ClusterFacts| {
+        let hidden = failover(facts).restricted(|_| false);
+        serde_json::to_string(&hidden).unwrap().contains("101")
+    };
+    assert_eq!(
+        (first(&strict).answer, first(&strict).stays_down),
+        (Yes, vec![id(101)])
+    );
+    assert!(!names_it(&strict));
+    strict.guests[0]
+        .ha
+        .as_mut()
+        .unwrap()
+        .nodes
+        .insert(name(2), 0);
+    assert_eq!(failover(&strict).moves, ["HA guests of pve1: 101 to pve2."]);
+    assert!(!names_it(&strict));
+    strict.nodes[1].in_maintenance = true;
     assert_eq!(first(&strict).text, "no: no other node may take guest 101");
-    let hidden = failover(&strict).restricted(|_| false);
-    assert!(!serde_json::to_string(&hidden).unwrap().contains("101"));
+    assert!(!names_it(&strict));
 }
 
 #[test]
@@ -319,7 +351,10 @@ fn an_admin_places_the_other_guests_where_they_fit() {
         (failover.nodes[0].all.answer, failover.nodes[0].ha.guests),
         (Yes, 0)
     );
-    assert_eq!((failover.warning(), failover.spare), (None, None));
+    assert_eq!(
+        (failover.warning(FailoverRisk::Memory), failover.spare),
+        (None, None)
+    );
     facts.guests[1] = GuestFacts {
         ha: None,
         ..guest(102, 50)
@@ -371,6 +406,7 @@ fn a_vm_whose_balloon_cannot_shrink_offers_nothing() {
         offer_of_managed(
             vm,
             peak,
+            &mut None,
             &snapshot,
             &Learned::default(),
             &Settings::default(),
@@ -387,4 +423,19 @@ fn a_vm_whose_balloon_cannot_shrink_offers_nothing() {
         least(|vm| vm.memory.need = vm_autoscale_model::Reading::unknown("silent")),
         None
     );
+}
+
+#[test]
+fn a_late_reading_changes_no_offer_but_a_silent_guest_does() {
+    let (mut snapshot, mut last_worked) = (
+        fixture::with_levers(fixture::node([fixture::vm(101)])),
+        None,
+    );
+    let (learned, settings, began) = (Learned::default(), Settings::default(), snapshot.at);
+    let offers = [0, 290, 310].map(|seconds| {
+        snapshot.at = began + std::time::Duration::from_secs(seconds);
+        let (vm, peak) = (&snapshot.vms[&id(101)], Some(Mib::gib(1)));
+        offer_of_managed(vm, peak, &mut last_worked, &snapshot, &learned, &settings).least
+    });
+    assert_eq!(offers, [Some(Mib::gib(4)), Some(Mib::gib(4)), None]);
 }

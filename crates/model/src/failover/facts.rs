@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{AgentGap, Scheduler};
+use serde::{Deserialize, Serialize};
+
+use super::{AgentGap, LocalResource, Scheduler};
 use crate::{GuestKind, Mib, Moment, NodeName, VmId};
 
 /// The only input of the answer about failover.
@@ -12,14 +14,34 @@ pub struct ClusterFacts {
     pub at: Moment,
     /// The scheduler of high availability.
     pub scheduler: Scheduler,
+    /// The other options of `crs`, as `key=value`.
+    pub crs_options: Vec<String>,
+    /// The imbalance of the nodes, from 0 to 1, above which high availability migrates a guest.
+    pub rebalances_above: Option<f64>,
+    /// The guests that the scheduler counts; `None` unless all nodes are known to agree.
+    pub counted: Option<Counted>,
+    /// See [`super::Failover::not_understood`].
+    pub not_understood: Vec<String>,
+    /// The node on which the HA manager runs.
+    pub master: Option<NodeName>,
     /// Whether high availability is disarmed.
     pub is_disarmed: bool,
     /// The votes that the nodes must have together for a quorum, beside those of a quorum device.
     pub needed_votes: u32,
     /// The nodes, by name.
     pub nodes: Vec<NodeFacts>,
-    /// The guests that run, or that high availability is going to start.
+    /// The guests that run, and the others that high availability places or counts.
     pub guests: Vec<GuestFacts>,
+}
+
+/// The guests that the schedulers `basic` and `static` count on a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Counted {
+    /// Since pve-ha-manager 5.1.2.
+    AllGuests,
+    /// Before that.
+    HaGuests,
 }
 
 /// One node.
@@ -80,6 +102,12 @@ pub struct GuestFacts {
     pub boot: Boot,
     /// The CPUs that a node needs for that start.
     pub least_cpus: u32,
+    /// What else that start needs, each with the nodes that have it.
+    pub resources: Vec<(LocalResource, BTreeSet<NodeName>)>,
+    /// The nodes on which its hookscript frees memory before that start.
+    pub makes_room_on: BTreeSet<NodeName>,
+    /// The memory that it occupies now, if its node has reported that.
+    pub occupied: Option<Mib>,
     /// The size that the schedulers count.
     pub scheduled: Usage,
     /// Whether the guest has opted in.
@@ -88,8 +116,55 @@ pub struct GuestFacts {
     pub peak: Option<Mib>,
     /// See [`super::GuestOffer::least`].
     pub least: Option<Mib>,
-    /// The rules for its node; `None` if high availability does not restart it.
+    /// See [`super::GuestOffer::recommended`].
+    pub recommended: Option<Mib>,
+    /// The rules for its node; `None` if high availability leaves it alone.
     pub ha: Option<HaRules>,
+}
+
+impl GuestFacts {
+    /// An unmanaged Linux VM with one core that can start anywhere, outside of high availability.
+    pub fn new(id: VmId, node: NodeName, size: Mib) -> Self {
+        Self {
+            id,
+            kind: GuestKind::Qemu,
+            node,
+            size,
+            next_size: size,
+            starts_reduced: false,
+            boot: Boot::Gradual,
+            least_cpus: 1,
+            resources: Vec::new(),
+            makes_room_on: BTreeSet::new(),
+            occupied: None,
+            scheduled: Usage {
+                cores: 1.0,
+                memory: size,
+            },
+            managed: false,
+            peak: None,
+            least: None,
+            recommended: None,
+            ha: None,
+        }
+    }
+
+    /// The state in high availability; `Started` also for a running guest outside of it.
+    pub fn state(&self) -> HaState {
+        self.ha.as_ref().map_or(HaState::Started, |it| it.state)
+    }
+}
+
+/// What high availability does with a guest whose node fails. Only a started guest takes memory.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum HaState {
+    /// It starts on another node.
+    #[default]
+    Started,
+    /// It moves to another node, and counts there while the next guests are placed.
+    Stopped,
+    /// It waits for an admin, and counts on its node.
+    Error,
 }
 
 /// How a guest takes memory when it starts.
@@ -106,6 +181,8 @@ pub enum Boot {
 /// The rules of high availability for one guest.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HaRules {
+    /// The state of the guest.
+    pub state: HaState,
     /// The preferred nodes with their priorities.
     pub nodes: BTreeMap<NodeName, u32>,
     /// Whether no other node is allowed.

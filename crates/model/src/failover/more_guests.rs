@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Failover;
 use crate::report::{GuestNeed, NeedReport, SizeVerdict};
-use crate::{GuestKind, Mib, NodeName};
+use crate::{GuestKind, Mib, NodeName, Resource, sufficient_size};
 
 /// The share of a node's memory that is no room for guests, as with the default of `host.max_memory`.
 const KEPT_FREE: f64 = 0.1;
@@ -100,8 +100,15 @@ impl MoreGuests {
     }
 }
 
-/// A guest with an unknown need keeps its size.
+/// A guest with an unknown need keeps its size. A container keeps its limit, but occupies only what it uses.
 fn sufficient(guest: &GuestNeed) -> Mib {
     let size = guest.memory.size.or(guest.memory.has);
-    size.map_or(Mib::ZERO, Mib::from_f64)
+    let peak = guest
+        .memory
+        .peak
+        .filter(|_| guest.kind == GuestKind::Lxc && !guest.memory.provisional);
+    let at_peak = peak.map(|it| sufficient_size(guest.kind, Resource::Memory.amount(it)).value());
+    size.map_or(Mib::ZERO, |size| {
+        Mib::from_f64(size.min(at_peak.unwrap_or(size)))
+    })
 }

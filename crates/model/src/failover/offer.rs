@@ -1,19 +1,68 @@
 //! What an agent tells the other nodes about its memory and its guests.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
-use crate::{Mib, VmId};
+use super::Counted;
+use crate::{Mib, Moment, VmId};
 
 /// The part of an agent's report that the answer about failover needs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeOffer {
-    /// The memory that guests cannot get: the node's own use and `host.reserve_memory`.
+    /// The memory that guests cannot get: the peak of the node's own use, and `host.reserve_memory`.
     pub kept: Mib,
     /// Whether this agent has reported that the cluster cannot lose a node. No other agent does so then.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_warned: bool,
     /// The running guests that are managed, or whose peak is known.
     pub guests: Vec<GuestOffer>,
+    /// The peaks behind `kept`. The agent reads them back when it starts.
+    #[serde(default)]
+    pub own_peaks: OwnPeaks,
+    /// The guests that the installed HA manager counts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub counted: Option<Counted>,
+    /// The hookscripts of the cluster's guests that are on a local storage, by volume, as this node has them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub hookscripts: BTreeMap<String, Hookscript>,
+}
+
+/// The file of a hookscript on one node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Hookscript {
+    /// It does not exist or is not executable, so the guest does not start.
+    Missing,
+    /// It runs `vm-autoscale make-room`.
+    MakesRoom,
+    /// It does something else.
+    Other,
+}
+
+/// The peaks of a node's own memory use in the last 30 days, the oldest and highest first. It has at most one entry for
+/// each day, so that a steady use causes no writes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnPeaks(Vec<(Moment, Mib)>);
+
+impl OwnPeaks {
+    /// Adds a reading.
+    pub fn note(&mut self, now: Moment, used: Mib) {
+        const DAY: Duration = Duration::from_secs(86_400);
+        self.0
+            .retain(|(at, _)| now.since(*at).max(at.since(now)) < DAY * 30);
+        let covers = |(at, peak): &(Moment, Mib)| *peak >= used && now.since(*at) < DAY;
+        if !self.0.last().is_some_and(covers) {
+            self.0.retain(|(_, peak)| *peak > used);
+            self.0.push((now, used));
+        }
+    }
+
+    /// The highest peak.
+    pub fn highest(&self) -> Option<Mib> {
+        Some(self.0.first()?.1)
+    }
 }
 
 /// The sizes of one guest that its configuration file does not tell.
@@ -30,4 +79,7 @@ pub struct GuestOffer {
     /// The size down to which the VM gives way at that peak. For an unmanaged VM, the size after an opt-in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub least: Option<Mib>,
+    /// The smaller memory that `rightsize` would set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recommended: Option<Mib>,
 }

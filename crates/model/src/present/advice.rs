@@ -43,8 +43,11 @@ pub fn advice(event: &Event) -> String {
         EventKind::Degraded { what: Problem::Rightsized(_), .. } => {
             format!("`vm-autoscale rightsize {vm} --undo` brings the earlier size back; `vm-autoscale report {vm}` shows the shortage.")
         }
-        EventKind::Degraded { what: Problem::Failover, .. } => {
-            "`vm-autoscale report --cluster` names the guests to opt in or make smaller.".to_owned()
+        EventKind::Degraded { what: Problem::Failover(_), .. } => {
+            "`vm-autoscale report --cluster` names the guests and the remedy.".to_owned()
+        }
+        EventKind::Degraded { what: Problem::NodeOffline(node), .. } => {
+            format!("Start {node}. If it is off on purpose, do nothing: this warning is not repeated.")
         }
         EventKind::Degraded { .. } if event.vm.is_some() => {
             format!("`vm-autoscale doctor {vm}` shows what to repair.")

@@ -240,7 +240,8 @@ fn solved(problem: &Problem, guest: &str) -> String {
             format!("the {guest} can be read and its settings are valid again")
         }
         Problem::Program(_) => format!("the {guest}'s policy program answers again"),
-        Problem::Failover => "the cluster can lose a node again".to_owned(),
+        Problem::Failover(risk) => risk.end().to_owned(),
+        Problem::NodeOffline(node) => format!("node {node} is no longer missing"),
         Problem::History => "samples are written to the history again".to_owned(),
         Problem::PveApi => "the agent can check API permissions with Proxmox VE again".to_owned(),
         Problem::Pause => "the pause can be read again, or has ended".to_owned(),

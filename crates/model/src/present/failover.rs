@@ -5,13 +5,16 @@ use std::fmt::{self, Display};
 
 use super::counted;
 use crate::failover::{
-    AgentGap, Failover, FailoverAnswer, FailoverObstacle, MoreGuests, NodeLoss, Scheduler, Takeover,
+    AgentGap, Arrivals, Failover, FailoverAnswer, FailoverObstacle, FailoverRisk, LocalResource,
+    MoreGuests, NodeLoss, Scheduler, Takeover,
 };
 use crate::report::NextCommand;
-use crate::{Mib, VmId};
+use crate::{Mib, NodeName, VmId};
 
 /// A sentence names at most this many nodes.
 const NAMED_NODES: usize = 4;
+/// A list in a sentence names at most this many guests.
+const NAMED_GUESTS: usize = 12;
 
 impl FailoverAnswer {
     /// `yes`, `with the agent` or `no`.
@@ -32,9 +35,71 @@ impl Display for FailoverObstacle {
             Self::Disarmed => f.write_str("HA is disarmed"),
             Self::NoNode { vmid } => write!(f, "no other node may take {}", named(vmid)),
             Self::TooFewCpus { vmid } => write!(f, "too few CPUs for {}", named(vmid)),
+            Self::NotOnNode {
+                vmid,
+                resource,
+                node,
+            } => {
+                let resource = match resource {
+                    LocalResource::Disk => "a disk",
+                    LocalResource::Device => "a device",
+                    LocalResource::Hookscript => "the hookscript",
+                };
+                write!(f, "{resource} of {} is not on {node}", named(vmid))
+            }
             Self::NoStatus { node } => write!(f, "{node} reports no status"),
             Self::StaysReduced { node } => write!(f, "no agent on {node} returns lent memory"),
             Self::TooFast => f.write_str("guests boot faster than VMs give way"),
+        }
+    }
+}
+
+impl FailoverObstacle {
+    /// What the admin can do. It names no guest.
+    fn remedy(&self) -> Option<&'static str> {
+        Some(match self {
+            Self::Quorum => {
+                "To keep the quorum, start the nodes that are off, or add a QDevice with `pvecm qdevice setup`."
+            }
+            Self::TooFewCpus { .. } => {
+                "Give the VM fewer cores, or limit it to the larger nodes with an HA rule."
+            }
+            Self::NotOnNode {
+                resource: LocalResource::Disk,
+                ..
+            } => {
+                "A guest starts only where its disks are. Move them to shared storage, or replicate them to every node that \
+                 may take the guest. Eject local CD images, and set shared=1 on a mount point that all nodes have."
+            }
+            Self::NotOnNode {
+                resource: LocalResource::Device,
+                ..
+            } => {
+                "Pass a device through with a resource mapping, and limit the guest to the nodes of that mapping with an HA rule."
+            }
+            Self::NotOnNode {
+                resource: LocalResource::Hookscript,
+                ..
+            } => "Copy the hookscript to every node, and make it executable.",
+            Self::TooFast => {
+                "A guest waits for free memory if its hookscript runs `vm-autoscale make-room`. Add that call to the script that \
+                 the guest has. For a guest without one, install make-room.sh on every node."
+            }
+            Self::Disarmed
+            | Self::NoNode { .. }
+            | Self::NoStatus { .. }
+            | Self::StaysReduced { .. } => return None,
+        })
+    }
+}
+
+impl FailoverRisk {
+    /// The sentence for the end of the problem.
+    pub(super) fn end(self) -> &'static str {
+        match self {
+            Self::Memory => "the cluster has the memory to lose a node again",
+            Self::Quorum => "the cluster would keep its quorum without any one node",
+            Self::Start => "the HA guests can start on another node again",
         }
     }
 }
@@ -56,9 +121,44 @@ impl Display for MoreGuests {
 }
 
 impl Takeover {
+    /// The answer in words, or `unknown`.
+    pub fn words(&self) -> &'static str {
+        match self.unknown {
+            true => "unknown",
+            false => self.answer.words(),
+        }
+    }
+
+    /// `101, 102 to pve2 (full); 103 to pve3; 104 cannot start`. Empty without guests.
+    fn moves(&self) -> String {
+        let is_full = |it: &Arrivals| self.fails() && self.full_nodes.contains(&it.node);
+        let mut targets = Vec::from_iter(&self.placement);
+        targets.sort_by_key(|it| !is_full(it));
+        let mut parts = Vec::from_iter(targets.iter().take(NAMED_NODES).map(|it| {
+            let mark = if is_full(it) { " (full)" } else { "" };
+            format!("{} to {}{mark}", vmids(&it.guests), it.node)
+        }));
+        if targets.len() > NAMED_NODES {
+            parts.push(format!(
+                "the rest to {}",
+                counted(targets.len() - NAMED_NODES, "other node")
+            ));
+        }
+        for (guests, fate) in [
+            (&self.cannot_start, "cannot start"),
+            (&self.stays_down, "would stay down because of an HA rule"),
+        ] {
+            parts.extend((!guests.is_empty()).then(|| format!("{} {fate}", vmids(guests))));
+        }
+        parts.join("; ")
+    }
+
     /// The reason for `no`.
     pub fn reason(&self) -> Option<String> {
         let (lacks, nodes) = (rounded_up(self.lacks_mib), listed(&self.full_nodes, "and"));
+        if self.unknown {
+            return (lacks > Mib::ZERO).then(|| "containers need a week of data".to_owned());
+        }
         let lacks = (self.lacks_mib > Mib::ZERO).then(|| format!("{lacks} lacking on {nodes}"));
         let obstacle = self.obstacle.as_ref().map(ToString::to_string);
         lacks
@@ -74,23 +174,58 @@ impl Failover {
     pub fn with_texts(mut self) -> Self {
         let losses = self.nodes.iter_mut();
         for takeover in losses.flat_map(|loss| [&mut loss.ha, &mut loss.all]) {
-            let words = takeover.answer.words();
+            let words = takeover.words();
             takeover.text = match takeover.reason() {
                 Some(reason) => format!("{words}: {reason}"),
                 None => words.to_owned(),
             };
         }
         (self.summary, self.next, self.notes) = (self.headline(), self.commands(), self.remarks());
+        self.moves = self
+            .nodes
+            .iter()
+            .filter_map(|loss| self.moves_of(loss))
+            .collect();
         self
     }
 
-    /// The warning, if the answer for HA guests is `no`. It names no guest.
-    pub fn warning(&self) -> Option<String> {
-        (self.for_ha() == FailoverAnswer::No).then(|| {
-            let summary = self.clone().restricted(|_| false).summary;
+    /// The warning, if the HA guests of a node have `risk`. It names no guest.
+    pub fn warning(&self, risk: FailoverRisk) -> Option<String> {
+        let at_risk = self
+            .nodes
+            .iter()
+            .filter(|it| it.ha.has_risk(risk) == Some(true));
+        let only = Self {
+            nodes: at_risk.cloned().collect(),
+            ha_guests: self.ha_guests,
+            ..Self::default()
+        };
+        (!only.nodes.is_empty()).then(|| {
+            let summary = only.restricted(|_| false).summary;
             let sentence = summary.trim_end_matches('.').replacen("The", "the", 1);
             format!("{sentence}; `vm-autoscale report --cluster` shows what helps")
         })
+    }
+
+    /// The warning about a `node` that stays offline.
+    pub fn offline_warning(&self, node: &NodeName) -> String {
+        let loses_quorum = |it: &NodeLoss| it.all.obstacle == Some(FailoverObstacle::Quorum);
+        match self.nodes.iter().any(loses_quorum) {
+            true => format!(
+                "node {node} is still offline; the cluster can lose its quorum if another node fails"
+            ),
+            false => format!("node {node} is still offline"),
+        }
+    }
+
+    /// The placement of the HA guests, or that of all guests if only these overfill a node.
+    fn moves_of(&self, loss: &NodeLoss) -> Option<String> {
+        let only_all_lack = !loss.ha.fails() && loss.all.fails() && loss.all.lacks_mib > Mib::ZERO;
+        let (guests, moves) = match self.ha_guests == 0 || only_all_lack {
+            true => ("All guests", loss.all.moves()),
+            false => ("HA guests", loss.ha.moves()),
+        };
+        (!moves.is_empty()).then(|| format!("{guests} of {}: {moves}.", loss.node))
     }
 
     fn headline(&self) -> String {
@@ -98,22 +233,33 @@ impl Failover {
             0 => "guests",
             _ => "HA guests",
         };
-        let urgency = |loss: &&NodeLoss| (self.main_of(loss).answer, self.main_of(loss).lacks_mib);
-        // Of equal ones, `max_by_key` takes the last.
-        let Some(worst) = self.nodes.iter().rev().max_by_key(urgency) else {
+        let Some((node, takeover)) = self.worst() else {
             return String::new();
         };
-        let (node, takeover) = (&worst.node, self.main_of(worst));
+        let except = match self.nodes.iter().all(|it| it.ha.stays_down.is_empty()) {
+            true => "",
+            false => " HA rules keep some of them down.",
+        };
         match takeover.answer {
+            _ if takeover.unknown => {
+                let settings = || {
+                    format!(
+                        "this version does not understand {}",
+                        self.not_understood.join(", ")
+                    )
+                };
+                let why = takeover.reason().unwrap_or_else(settings);
+                format!("It is unknown whether the cluster can lose a node: {why}.")
+            }
             FailoverAnswer::Yes => format!(
-                "The cluster can lose any node: the others hold its {guests} at their configured sizes."
+                "The cluster can lose any node: its {guests} fit on the others without ballooning.{except}"
             ),
             FailoverAnswer::WithAgent => format!(
-                "The cluster can lose any node with the agent: its {guests} fit once managed VMs give way."
+                "The cluster can lose any node with the agent: its {guests} fit once managed VMs give way.{except}"
             ),
             FailoverAnswer::No => {
                 let losses = self.nodes.iter();
-                let fatal = losses.filter(|loss| self.main_of(loss).answer == FailoverAnswer::No);
+                let fatal = losses.filter(|loss| self.main_of(loss).fails());
                 let nodes = listed(&Vec::from_iter(fatal.map(|loss| &loss.node)), "or");
                 let reason = takeover.reason().unwrap_or_default();
                 format!("The cluster cannot lose {nodes}. For the {guests} of {node}: {reason}.")
@@ -131,9 +277,14 @@ impl Failover {
         let opt_in = BTreeSet::from_iter(self.advised().flat_map(|it| &it.opt_in));
         let smaller = BTreeSet::from_iter(self.advised().flat_map(|it| &it.make_smaller));
         let remains = self.advised().map(|it| it.still_lacks_mib).max();
+        let scheduler = self.better_crs.as_ref().map(|crs| NextCommand {
+            command: format!("pvesh set /cluster/options --crs {crs}"),
+            effect: "To close the gap, let HA place guests by their size".to_owned(),
+        });
+        let to = if scheduler.is_some() { "Or, to" } else { "To" };
         let goal = match remains.unwrap_or_default() {
-            Mib::ZERO => "To close the gap".to_owned(),
-            remains => format!("To narrow the gap to {}", rounded_up(remains)),
+            Mib::ZERO => format!("{to} close the gap"),
+            remains => format!("{to} narrow the gap to {}", rounded_up(remains)),
         };
         let second = match opt_in.is_empty() {
             true => format!("{goal}, give these guests the sizes that would do"),
@@ -151,7 +302,7 @@ impl Failover {
                 effect,
             }
         };
-        steps.map(command).collect()
+        scheduler.into_iter().chain(steps.map(command)).collect()
     }
 
     fn remarks(&self) -> Vec<String> {
@@ -159,7 +310,7 @@ impl Failover {
         let has_gap = self
             .nodes
             .iter()
-            .any(|it| it.all.answer == FailoverAnswer::No);
+            .any(|it| it.all.lacks_mib.max(it.ha.lacks_mib) > Mib::ZERO);
         for (gap, why) in [
             (AgentGap::Absent, "no agent runs there"),
             (AgentGap::Stopped, "the agent is stopped or silent"),
@@ -179,11 +330,21 @@ impl Failover {
                 counted(self.unknown_needs, "managed VM")
             ));
         }
-        if (self.nodes.iter()).any(|it| it.ha.obstacle == Some(FailoverObstacle::TooFast)) {
-            notes.push(
-                "A guest with the hookscript make-room.sh starts only after VMs have given way."
-                    .to_owned(),
-            );
+        if has_gap && self.unknown_containers > 0 {
+            notes.push(format!(
+                "Counted at the memory limit until the agent has a week of data: {}.",
+                counted(self.unknown_containers, "container")
+            ));
+        }
+        let obstacles = self
+            .advised()
+            .filter(|it| it.fails())
+            .filter_map(|it| it.obstacle.as_ref());
+        let remedies = BTreeSet::from_iter(obstacles.filter_map(FailoverObstacle::remedy));
+        notes.extend(remedies.into_iter().map(str::to_owned));
+        if self.rebalances && self.ha_guests > 0 {
+            notes
+                .push("With `ha-auto-rebalance`, HA can move guests again at any time.".to_owned());
         }
         if self.scheduler == Scheduler::Dynamic && self.ha_guests > 0 {
             notes.push(
@@ -191,7 +352,7 @@ impl Failover {
             );
         }
         notes.push(
-            "Not checked: storage, networks, devices, CPU models, CPU load, locks.".to_owned(),
+            "Not checked: networks, the state of storages, CPU models, CPU load, locks.".to_owned(),
         );
         notes
     }
@@ -200,6 +361,15 @@ impl Failover {
 /// A lack in half gibibytes. The figures behind it are no more exact.
 fn rounded_up(lack: Mib) -> Mib {
     Mib(lack.0.div_ceil(512).saturating_mul(512))
+}
+
+/// `101, 102`, or the first ones `and 5 more`.
+fn vmids(guests: &[VmId]) -> String {
+    let named = Vec::from_iter(guests.iter().take(NAMED_GUESTS).map(VmId::to_string)).join(", ");
+    match guests.len().saturating_sub(NAMED_GUESTS) {
+        0 => named,
+        more => format!("{named} and {more} more"),
+    }
 }
 
 /// `pve1`, `pve1 and pve2`, `pve1, pve2, pve3 and 5 more nodes`.

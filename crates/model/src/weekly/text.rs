@@ -81,8 +81,8 @@ impl fmt::Display for Week {
         if self.growths.count > 0 {
             parts.push(counted(self.growths.count, "growth"));
         }
-        if let Some(failover) = &self.failover {
-            parts.push(format!("failover: {}", worst(failover).words()));
+        if let Some((_, worst)) = self.failover.as_ref().and_then(Failover::worst) {
+            parts.push(format!("failover: {}", worst.words()));
         }
         if !self.missing.is_empty() {
             parts.push(format!("{} missing", counted(self.missing.len(), "node")));
@@ -319,7 +319,7 @@ impl Week {
             name: loss.node.to_string(),
             text: match (failover.main_of(loss), &loss.all) {
                 (main, all) if main.answer == all.answer => main.text.clone(),
-                (ha, all) => format!("{} (for all its guests: {})", ha.text, all.answer.words()),
+                (ha, all) => format!("{} (for all its guests: {})", ha.text, all.words()),
             },
             command: None,
         };
@@ -360,8 +360,10 @@ fn sign_words(sign: SignKind) -> &'static str {
 
 /// The worst of the answers that matter.
 fn worst(failover: &Failover) -> FailoverAnswer {
-    let answers = (failover.nodes.iter()).map(|loss| failover.main_of(loss).answer);
-    answers.max().unwrap_or_default()
+    failover
+        .worst()
+        .map(|(_, it)| it.answer)
+        .unwrap_or_default()
 }
 
 fn history(grown: &GrownGuest) -> String {

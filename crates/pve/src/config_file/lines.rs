@@ -46,6 +46,12 @@ impl ConfigLines {
         value_in(&self.pending, option).or(value_in(&self.active, option).filter(|_| !is_deleted))
     }
 
+    /// The names of the present and the pending options.
+    pub(crate) fn options(&self) -> impl Iterator<Item = &str> {
+        let lines = self.active.iter().chain(&self.pending);
+        lines.filter_map(|line| Some(key_value(line)?.0))
+    }
+
     /// Sets or deletes `option` now, and drops its pending value.
     pub fn set_now(&mut self, option: &str, value: Option<&str>) {
         set_in(&mut self.active, option, value);

@@ -113,6 +113,28 @@ fn a_change_that_is_never_made_is_reported_once_and_so_is_its_end() {
 }
 
 #[test]
+fn a_node_gets_three_minutes_after_its_boot_to_join_the_cluster() {
+    let mut life = Life::new();
+    life.watch.note_boot(life.snapshot.at);
+    let alone = |life: &mut Life| {
+        life.snapshot.cluster.quorate = Reading::known(false, life.snapshot.at, Source::Pvestatd)
+    };
+    assert_eq!(
+        [170, 20].map(|seconds| life.live(seconds, alone).len()),
+        [0, 1]
+    );
+}
+
+#[test]
+fn an_offline_node_is_one_event_and_no_lasting_problem() {
+    let (mut life, problem) = (Life::new(), Problem::NodeOffline("pve3".parse().unwrap()));
+    life.watch
+        .set_problem(problem.clone(), Some("off".to_owned()));
+    assert_eq!(life.live(600, |_| {}).len(), 1);
+    assert!(life.watch.is_reported(&problem) && life.watch.lasting_problems().is_empty());
+}
+
+#[test]
 fn each_program_that_a_guest_killed_is_reported_once_also_after_a_silence() {
     let mut life = Life::new();
     let reported: Vec<String> = [Some(5), Some(5), Some(6), None, Some(8), Some(0), Some(1)]

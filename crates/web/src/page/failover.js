@@ -5,19 +5,19 @@ import {html} from './preact.js';
 import {Actions} from './bulk.js';
 import {counted} from './data.js';
 import {mib} from './gain.js';
-import {Notice} from './show.js';
+import {Command, Notice} from './show.js';
 /** @import {Guest, Schemas} from './types.js' */
 /** @typedef {Schemas['failover']} Answer */
 /** @typedef {Answer['nodes'][number]['ha']} Takeover */
 
 /** @param {{label: string, takeover: Takeover}} props */
-function Cell({label, takeover: {answer, text, guests, memory_mib: memory}}) {
+function Cell({label, takeover: {answer, unknown, text, guests, memory_mib: memory}}) {
   const [, words, reason] = /^([^:]*):? ?(.*)/.exec(text) ?? [];
-  return html`<td data-label=${label}><span class="verdict ${answer}">${words}</span> ${reason} <span class="soft">${counted(guests, 'guest')}, ${mib(memory)}</span></td>`;
+  return html`<td data-label=${label}><span class="verdict ${unknown ? 'unknown' : answer}">${words}</span> ${reason} <span class="soft">${counted(guests, 'guest')}, ${mib(memory)}</span></td>`;
 }
 
 /** @param {{failover: Answer, guests: Guest[]}} props */
-export function Failover({failover: {nodes, ha_guests: ha, summary, notes}, guests}) {
+export function Failover({failover: {nodes, ha_guests: ha, summary, notes, next, moves = [], better_crs: crs}, guests}) {
   const main = nodes.map((loss) => (ha ? loss.ha : loss.all));
   const gaps = main.filter(({answer}) => answer === 'no');
   // The HA guests come first, as in the commands that `report --cluster` prints.
@@ -27,11 +27,14 @@ export function Failover({failover: {nodes, ha_guests: ha, summary, notes}, gues
   const [optIn, smaller] = [among('opt_in'), among('make_smaller')];
   const remedy = (/** @type {Guest[]} */ some, /** @type {string} */ text, /** @type {string} */ action) =>
     some.length > 0 && html`<div class="remedy">${text} <${Actions} guests=${some} only=${[action]} isInline /></div>`;
-  const goal = remains ? `To narrow the gap to ${mib(remains)}` : 'To close the gap';
+  const scheduler = crs ? next[0] : undefined;
+  const to = scheduler ? 'Or, to' : 'To';
+  const goal = remains ? `${to} narrow the gap to ${mib(remains)}` : `${to} close the gap`;
   return html`<section class="card checks failover">
     <h2>Can I lose a node?</h2>
     <${Notice} kind=${gaps.length ? 'warn' : 'good'}>
       <strong>${summary}</strong>
+      ${scheduler && html`<div class="remedy">${scheduler.effect}: <${Command} line=${scheduler.command} /></div>`}
       ${remedy(optIn, `${goal}, let ${counted(optIn.length, 'VM')} give way.`, 'manage')}
       ${remedy(smaller, `${optIn.length ? 'Also' : `${goal},`} give ${counted(smaller.length, 'guest')} the size that would do.`, 'rightsize')}
     <//>
@@ -44,6 +47,6 @@ export function Failover({failover: {nodes, ha_guests: ha, summary, notes}, gues
         </tr>`)}
       </tbody>
     </table>
-    <p class="soft"><small>${notes.join(' ')}</small></p>
+    <p class="soft"><small>${[...moves, ...notes].join(' ')}</small></p>
   </section>`;
 }

@@ -193,6 +193,10 @@ fn facts(day: &Day) -> ClusterFacts {
                 Boot::Gradual
             },
             least_cpus: guest.cores,
+            resources: Vec::new(),
+            makes_room_on: [].into(),
+            occupied: None,
+            recommended: None,
             scheduled: Usage::default(),
             managed: guest.tag.is_some(),
             peak: Some(peak),

@@ -52,11 +52,7 @@ fn failover() -> Failover {
         scheduler: Scheduler::Basic,
         ha_guests: 12,
         nodes: vec![loss("pve1", no), loss("pve2", Takeover::default())],
-        spare: None,
-        unknown_needs: 0,
-        summary: String::new(),
-        next: Vec::new(),
-        notes: Vec::new(),
+        ..Failover::default()
     };
     failover.with_texts()
 }
