@@ -25,13 +25,14 @@ pub(super) fn day(files: &impl SharedFiles, vms: &VmList, now: Moment) -> Result
         let agent = node.agent.as_ref();
         node.online && agent.is_some_and(|agent| agent.running && agent.is_recent(now))
     };
-    // Collect the findings of all nodes and VMs, each with the name of its subject.
+    // Collect the findings of all nodes and VMs, each with the name of its subject. A node that stays offline has
+    // had its one warning.
     let mut attention = Vec::new();
     for NodeOverview {
         node,
         attention: of_node,
         ..
-    } in &seen.nodes
+    } in seen.nodes.iter().filter(|it| it.online)
     {
         attention.extend(of_node.iter().map(|what| format!("{node}: {what}")));
     }
@@ -63,4 +64,27 @@ pub(super) fn day(files: &impl SharedFiles, vms: &VmList, now: Moment) -> Result
 fn changes(files: &impl SharedFiles, vm: VmId, now: Moment) -> usize {
     let facts = VmFacts::read(files, vm).ok().flatten();
     facts.map_or(0, |facts| facts.changes_since(now - DAY))
+}
+
+#[cfg(test)]
+mod tests {
+    use vm_autoscale_host::paths::Layout;
+
+    use super::*;
+
+    #[test]
+    fn a_node_that_is_offline_is_no_fault_of_the_day() {
+        let root = tempfile::tempdir().unwrap();
+        let layout = Layout::new(root.path());
+        std::fs::create_dir_all(layout.pve().join("nodes/pve2")).unwrap();
+        std::os::unix::fs::symlink("nodes/pve2", layout.pve_local()).unwrap();
+        let members =
+            include_str!("../../../tests/data/recordings/bad-days/cluster-members-one-offline.txt");
+        std::fs::write(layout.members(), members).unwrap();
+        std::fs::write(layout.version(), r#"{"starttime": 1}"#).unwrap();
+        let list = serde_json::from_str(r#"{"version": 1, "ids": {}}"#).unwrap();
+        let day = day(&crate::Mounted::new(layout), &list, Moment::default()).unwrap();
+        assert_eq!(day.attention, ["pve2: no agent", "pve3: no agent"]);
+        assert_eq!((day.nodes, day.faults), (3, 2));
+    }
 }
