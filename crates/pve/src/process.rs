@@ -61,15 +61,24 @@ impl VcpuThread {
     pub fn has_run(&self) -> bool {
         self.time >= ticks(1)
     }
-}
 
-impl VcpuThread {
     /// Whether the guest with these `threads` has ever executed. The firmware alone takes more CPU time than QEMU needs to
     /// set a vCPU up. Without threads, this is unknown and counts as yes.
     pub fn have_executed(threads: &[Self]) -> bool {
         const SETUP: Duration = Duration::from_millis(50);
         threads.is_empty() || threads.iter().any(|thread| thread.time > SETUP)
     }
+}
+
+/// The time since the boot of the node.
+///
+/// # Errors
+/// `uptime` under `proc` cannot be read.
+pub fn node_uptime(proc: &Path) -> Result<Duration, ReadError> {
+    let path = proc.join("uptime");
+    let uptime = Uptime::from_read(read_counters(&path)?.as_bytes())
+        .map_err(|error| ReadError::content(&path, error.to_string()))?;
+    Ok(uptime.uptime_duration())
 }
 
 impl QemuProcess {
@@ -167,11 +176,7 @@ impl QemuProcess {
     /// # Errors
     /// When the node's uptime cannot be read.
     pub fn uptime(&self) -> Result<Duration, ReadError> {
-        let path = self.proc.join("uptime");
-        let text = read_counters(&path)?;
-        let uptime = Uptime::from_read(text.as_bytes())
-            .map_err(|error| ReadError::content(&path, error.to_string()))?;
-        Ok(uptime.uptime_duration().saturating_sub(ticks(self.started)))
+        Ok(node_uptime(&self.proc)?.saturating_sub(ticks(self.started)))
     }
 
     /// The threads of the vCPUs, sorted by vCPU number.

@@ -156,7 +156,7 @@ pub(super) fn assess(
     let (mut report, answers) = block_on(async {
         tokio::join!(
             here,
-            ssh::ask_nodes::<NeedReport>(layout, others, &["report"])
+            ssh::ask_nodes::<NeedReport>(layout, others, &["report"], super::print_stderr)
         )
     })?;
     progress.end();
