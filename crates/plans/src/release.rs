@@ -135,6 +135,7 @@ impl Release {
             return Ok(true);
         }
         let readings = inputs.vm()?;
+        least_balloon(inputs.guest, readings)?;
         match &readings.answers {
         Some(Err(why)) if config.has_balloon() && !self.force => Err(format!("it is unknown whether the VM has its configured {size} ({why}); --force does not check that").into()),
         _ => Ok(readings.balloon().is_some_and(|has| has + Mib(1) < size)),

@@ -403,6 +403,11 @@ impl<C> Transition<'_, C> {
             AttemptEnd::Failed(why) if cancels.is_empty() => {
                 return Some(self.retry(release, &why, None));
             }
+            // The release was forced during this attempt, so its sender gets the result of the next one.
+            AttemptEnd::NoRoom(_) if cancels.is_empty() && release.request.force => {
+                release.phase = Phase::Waiting { until: self.at.now };
+                return Some(release);
+            }
             AttemptEnd::NoRoom(lacks) if cancels.is_empty() => {
                 let why = detail::release_lacks_memory(lacks);
                 return Some(self.retry(release, &why, Some(lacks)));
