@@ -53,6 +53,22 @@ impl Cluster {
         self.hookscripts.iter().filter_map(check).collect()
     }
 
+    /// The memory for starts that each working agent has offered.
+    pub(crate) fn memory_for_starts(&self) -> BTreeMap<NodeName, Mib> {
+        let offered = |node: &NodeFacts| {
+            Some((
+                node.name.clone(),
+                self.reports.get(&node.name)?.offer.as_ref()?.for_starts?,
+            ))
+        };
+        self.facts
+            .nodes
+            .iter()
+            .filter(|node| node.agent.is_ok())
+            .filter_map(offered)
+            .collect()
+    }
+
     /// Whether the warning is up to the agent of `node`: no other agent has given it, and none that could comes first by name.
     pub(crate) fn is_first_to_warn(&self, node: &NodeName) -> bool {
         let can_warn =

@@ -25,7 +25,7 @@ use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
     Change, ChangeResult, ClusterFindings, EventKind, FileUpdate, Mib, Moment, NodeName, Outcome,
-    Plan, Reclaimed, Snapshot, VmId,
+    Plan, Reading, Reclaimed, Snapshot, VmId,
 };
 use vm_autoscale_observe::Readings;
 use vm_autoscale_pve::{CommandLimits, Qm};
@@ -216,6 +216,9 @@ impl Agent {
         self.inputs
             .complete(&mut readings, &self.process.layout, settings, samples);
         self.commands.account.fill_in(&mut readings);
+        if let Reading::Known { value: others, .. } = &mut readings.others {
+            self.failover.correct(others, settings.host.reserve_memory);
+        }
         let snapshot = readings.assemble(findings);
         let mut plan = self.learning.plan(&snapshot, settings);
         let account = plan.account.clone().map_err(|why| why.to_string());
@@ -305,6 +308,7 @@ impl Agent {
                 settings,
                 learned: &self.learning.learned,
                 observer: guests,
+                room: plan.room,
                 report: self.records.sampler.assessed_so_far(),
             };
             self.failover.tick(&tick, &mut self.records.problems);

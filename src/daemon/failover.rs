@@ -17,7 +17,8 @@ use vm_autoscale_model::failover::{
 };
 use vm_autoscale_model::report::NeedReport;
 use vm_autoscale_model::{
-    GuestKind, Mib, Moment, NodeName, Power, Settings, Snapshot, Stored, VmId,
+    GuestKind, MemoryRoom, Mib, Moment, NodeName, OtherNode, Power, Settings, Snapshot, Stored,
+    VmId,
 };
 use vm_autoscale_observe::{LocalGuest, Observer};
 use vm_autoscale_pve::failover::counted_by_manager;
@@ -32,9 +33,10 @@ const CONFIRMED_WITHIN: Duration = Duration::from_secs(30);
 const PEAK_EVERY: Duration = Duration::from_secs(3600);
 /// The time between two offers. After an opt-in or a release, each tick makes one for as long.
 const OFFER_EVERY: Duration = Duration::from_secs(10);
-/// The steps of a peak and of the node's own use in an offer. Each new offer is a write to /etc/pve.
+/// The steps of a peak, of the node's own use and of its free memory in an offer. Each new offer is a write to /etc/pve.
 const PEAK_STEP: u64 = 64;
 const OWN_USE_STEP: u64 = 512;
+const FREE_STEP: u64 = 1024;
 /// The time that the start waits for the offer of the previous process.
 const RESUMES_WITHIN: Duration = Duration::from_secs(1);
 /// The time between two readings of the version of the HA manager.
@@ -54,6 +56,7 @@ struct Reading {
 struct Findings {
     answer: Failover,
     nodes: Vec<NodeFacts>,
+    for_starts: BTreeMap<NodeName, Mib>,
     hookscripts: BTreeMap<String, Hookscript>,
     /// Whether no other agent is to warn, unless this one has done so.
     is_first: bool,
@@ -75,6 +78,8 @@ pub(super) struct FailoverWatch {
     hookscripts: BTreeMap<String, Hookscript>,
     /// The last time at which the balloon of each managed VM worked.
     balloons: BTreeMap<VmId, Option<Moment>>,
+    /// See [`NodeOffer::for_starts`].
+    for_starts: BTreeMap<NodeName, Mib>,
     warnings: Warnings,
     /// The peaks of the running guests, each with the time at which it was read.
     peaks: BTreeMap<VmId, (Peak, Instant)>,
@@ -96,6 +101,7 @@ pub(super) struct Tick<'a> {
     pub(super) learned: &'a Learned,
     pub(super) observer: &'a Observer,
     pub(super) report: Option<Arc<NeedReport>>,
+    pub(super) room: Option<MemoryRoom>,
 }
 
 impl Tick<'_> {
@@ -141,6 +147,15 @@ impl FailoverWatch {
             has_warned: offer.has_warned,
             offer: Some(offer),
             ..Self::default()
+        }
+    }
+
+    /// Counts the memory of the `others` as their own agents do. A node without one keeps the figure of pvestatd.
+    pub(super) fn correct(&self, others: &mut [OtherNode], reserve: Mib) {
+        for node in others {
+            if let Some(free) = self.for_starts.get(&node.name) {
+                node.memory_available = (*free + reserve).min(node.memory_total);
+            }
         }
     }
 
@@ -221,14 +236,14 @@ impl FailoverWatch {
         let findings = match cluster {
             Ok(findings) => findings,
             Err(why) => {
-                self.answer = None;
+                (self.answer, self.for_starts) = Default::default();
                 return tracing::debug!("the answer about failover is unknown: {why}");
             }
         };
         if snapshot.cluster.quorate.get() == Some(true) {
             self.warn(&findings, &snapshot.node, problems, now);
         }
-        self.hookscripts = findings.hookscripts;
+        (self.hookscripts, self.for_starts) = (findings.hookscripts, findings.for_starts);
         self.answer = Some(Arc::new(findings.answer));
         self.peaks_elsewhere.retain(|_, (_, at)| now - *at < WEEK);
         let peaks = findings.peaks_elsewhere.into_iter();
@@ -281,7 +296,20 @@ impl FailoverWatch {
         self.peaks_elsewhere
             .retain(|vm, _| tick.observer.exists(*vm));
         let guests = tick.running();
+        let to_peak = own_use.saturating_sub(self.own_use.unwrap_or(own_use));
+        let for_starts = tick
+            .room
+            .map(|room| room.can_start_after_giving_way.saturating_sub(to_peak));
+        // The last figure stays while it is at most two steps too low.
+        let offered = self.offer.as_ref().and_then(|offer| offer.for_starts);
+        let for_starts = for_starts.map(|Mib(free)| {
+            let holds = |Mib(last): &Mib| (*last..last + 2 * FREE_STEP).contains(&free);
+            offered
+                .filter(holds)
+                .unwrap_or(Mib(free.saturating_sub(FREE_STEP / 2)))
+        });
         let offer = NodeOffer {
+            for_starts,
             kept: own_use + tick.settings.host.reserve_memory,
             has_warned: self.has_warned,
             own_peaks: self.own_peaks.clone(),
@@ -369,6 +397,7 @@ fn read(
             answer: decide::failover(&cluster.facts),
             is_first: cluster.is_first_to_warn(node),
             nodes: cluster.facts.nodes.clone(),
+            for_starts: cluster.memory_for_starts(),
             hookscripts: cluster.local_hookscripts(layout),
             peaks_elsewhere: others.filter_map(|it| Some((it.id, it.peak?))).collect(),
         }

@@ -13,6 +13,9 @@ use crate::{Mib, Moment, VmId};
 pub struct NodeOffer {
     /// The memory that guests cannot get: the peak of the node's own use, and `host.reserve_memory`.
     pub kept: Mib,
+    /// The memory with which guests can start by the account of this node, at the peak of its own use.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub for_starts: Option<Mib>,
     /// Whether this agent has reported that the cluster cannot lose a node. No other agent does so then.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_warned: bool,
