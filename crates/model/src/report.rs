@@ -36,6 +36,18 @@ pub struct NeedReport {
     /// The further guests that fit. Only a report of whole nodes has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub more_guests: Option<MoreGuests>,
+    /// How far each node with a running agent is overcommitted. Only a report of whole nodes has it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub overcommit: Vec<NodeOvercommit>,
+}
+
+/// How far a node is overcommitted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeOvercommit {
+    /// The node.
+    pub node: NodeName,
+    /// Its figures.
+    pub memory: crate::Overcommit,
 }
 
 /// A node that gave no report.
@@ -252,6 +264,7 @@ impl NeedReport {
             notes: Vec::new(),
             failover: None,
             more_guests: None,
+            overcommit: Vec::new(),
         };
         report.sort_and_sum();
         report
@@ -261,8 +274,17 @@ impl NeedReport {
     /// are removed.
     pub fn retain(&mut self, keep: impl FnMut(&GuestNeed) -> bool) {
         self.guests.retain(keep);
-        (self.failover, self.more_guests) = (None, None);
+        (self.failover, self.more_guests, self.overcommit) = Default::default();
         self.sort_and_sum();
+    }
+
+    /// Sets the figures about overcommit of `node`, from the `room` in the state of its agent.
+    pub fn set_overcommit(&mut self, node: &NodeName, room: Option<crate::MemoryRoom>) {
+        self.overcommit.retain(|it| it.node != *node);
+        let (node, figures) = (node.clone(), room.and_then(|room| room.overcommit));
+        self.overcommit
+            .extend(figures.map(|memory| NodeOvercommit { node, memory }));
+        self.overcommit.sort_by(|a, b| a.node.cmp(&b.node));
     }
 
     /// Adds the report of other nodes.
@@ -272,6 +294,7 @@ impl NeedReport {
         self.unanswered.extend(other.unanswered);
         self.guests.extend(other.guests);
         self.notes.extend(other.notes);
+        self.overcommit.extend(other.overcommit);
         self.sort_and_sum();
     }
 

@@ -3,6 +3,7 @@
 use anstyle::{AnsiColor, Style};
 
 use crate::cli::etc_pve;
+use crate::cli::status::read_state;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::NodeName;
 use vm_autoscale_model::failover::{Failover, FailoverAnswer, MoreGuests, NodeMemory, Takeover};
@@ -17,6 +18,10 @@ const COLUMNS: usize = 80;
 
 /// Adds the figures to a `report` that `node` has made about whole nodes. Only that of a cluster gets the answer itself.
 pub(super) fn add(report: &mut NeedReport, layout: &Layout, node: &NodeName, of_cluster: bool) {
+    report.set_overcommit(
+        node,
+        read_state(layout).ok().and_then(|state| state.host.room),
+    );
     let (root, now) = (layout.clone(), report.at);
     let answer = etc_pve::with_deadline(move || crate::failover::answer(&root, now));
     let failover = match answer.and_then(|answer| answer) {
@@ -47,6 +52,11 @@ pub(super) fn add(report: &mut NeedReport, layout: &Layout, node: &NodeName, of_
 /// The text after the table of guests; empty if the report has no such figures.
 pub(super) fn text(report: &NeedReport) -> String {
     let more = (report.more_guests.as_ref()).map_or_else(String::new, |more| format!("{more}\n"));
+    let overcommit = report.overcommit.iter().map(|it| match report.nodes.len() {
+        1 => format!("{}.\n", it.memory),
+        _ => format!("{}: {}.\n", it.node, it.memory),
+    });
+    let more = overcommit.collect::<String>() + &more;
     match &report.failover {
         Some(failover) => format!("\n{}{more}{}", table(failover), remarks(failover)),
         None => more,

@@ -31,7 +31,8 @@ impl Scaled {
         let vm = vm.cpu(3.5).uses_memory(3000.0);
         let node = Node::with([vm].into_iter().chain(other));
         let before = lines(&node.conf(101));
-        node.write_config("check_interval: 1s\n");
+        // With a minimum, the size lasts, so it is in the file.
+        node.write_config("profiles: {default: {memory: {min: 8GiB}}}\n");
         let daemon = node.daemon();
         eventually("the agent scales it", || {
             let vm = node.vm(101);

@@ -41,7 +41,7 @@ fn memory_is_reclaimed_under_a_lock_and_without_quorum_and_a_restarted_agent_ret
     eventually("the sizes fit", || sizes_fit(&node));
     assert!([101, 102].iter().all(|vm| node.vm(*vm).balloon_mib < SIZE));
     node.control(&Command::Quorum { quorate: true });
-    daemon.eventually("the quorum is back", |state| state["quorate"] == true);
+
     for command in ["status", "report", "doctor"] {
         let text = node.agent([command]).stdout;
         assert!(

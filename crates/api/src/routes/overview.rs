@@ -146,7 +146,7 @@ async fn failover(call: &Call) -> Result<Option<Failover>, ApiProblem> {
 
 /// Adds the answer about failover to the `report` of a cluster, for a caller who may see all its nodes.
 pub(super) async fn add_failover(call: &Call, report: &mut NeedReport) -> Result<(), ApiProblem> {
-    report.more_guests = None;
+    (report.more_guests, report.overcommit) = Default::default();
     if call.has(&Right::on_cluster(&["Sys.Audit"])).await? {
         report.failover = failover(call).await?;
     }
@@ -227,6 +227,7 @@ impl NodeSummary {
         summary.problems = Some(problems.count());
         summary.physical_mib = Some(state.host.memory_total);
         summary.available_mib = state.host.memory_available.get();
+        summary.report.set_overcommit(&state.node, state.host.room);
         summary.more_guests = more_guests(call, std::slice::from_ref(&summary)).await?;
         let add_past = move |directory: &Path| {
             let now = clock::now();

@@ -19,6 +19,9 @@ pub struct MoreGuests {
     pub each_mib: Mib,
     /// Whether they leave the room that high availability needs after the loss of a node.
     pub keeps_failover_room: bool,
+    /// Whether the safe limit of an overcommitted node has lowered the number.
+    #[serde(default)]
+    pub at_safe_limit: bool,
     /// The part of each node.
     pub nodes: Vec<MoreOnNode>,
 }
@@ -50,6 +53,7 @@ impl MoreGuests {
             count: nodes.iter().map(|node| node.count).sum(),
             each_mib,
             keeps_failover_room,
+            at_safe_limit: false,
             nodes,
         }
     }
@@ -84,8 +88,21 @@ impl MoreGuests {
                 count: most.min((room / each.as_f64()) as usize),
             }
         };
-        let nodes = nodes.iter().map(on_node).collect();
-        Some(Self::new(each, spare.is_some(), nodes))
+        let (mut nodes, mut at_safe_limit) = (Vec::from_iter(nodes.iter().map(on_node)), false);
+        let figures = reports.iter().flat_map(|report| &report.overcommit);
+        for figure in figures.filter(|it| it.memory.configured_mib > it.memory.capacity_mib) {
+            let most = (figure.memory.left().as_f64() / each.as_f64()) as usize;
+            for more in nodes
+                .iter_mut()
+                .filter(|it| it.node == figure.node && it.count > most)
+            {
+                (more.count, at_safe_limit) = (most, true);
+            }
+        }
+        Some(Self {
+            at_safe_limit,
+            ..Self::new(each, spare.is_some(), nodes)
+        })
     }
 
     /// The median size of the VMs, or of the containers if there is no VM. Many small containers would promise room for

@@ -114,6 +114,7 @@ impl Display for MoreGuests {
             count => write!(f, "{count} more guests of {each} fit")?,
         }
         f.write_str(match self.keeps_failover_room {
+            _ if self.at_safe_limit => " within the safe limit of overcommit.",
             true => ", with room kept for the loss of a node.",
             false => ", at the sizes that would do.",
         })

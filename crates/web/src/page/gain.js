@@ -38,6 +38,12 @@ function basis(nodes, {freeable, freeableLive}) {
   return `the agent can lend ${freeableLive < freeable ? mib(freeableLive) : 'all'} of it without a restart`;
 }
 
+/** @param {{configured_mib: number, capacity_mib: number, safe_mib: number}} memory */
+function overcommit(memory) {
+  const [ratio, safe] = [memory.configured_mib, memory.safe_mib].map((size) => Math.round(100 * size / (memory.capacity_mib || 1)) / 100);
+  return `${ratio > 1 ? `Overcommitted ${ratio} times` : `Not overcommitted (${ratio} times)`}; safe up to ${safe}`;
+}
+
 /** @param {{nodes: Node[], more: Overview['more_guests']}} props */
 export function Gain({nodes, more}) {
   const all = figures(nodes);
@@ -49,9 +55,10 @@ export function Gain({nodes, more}) {
         ? tile(mib(all.taken), 'taken back', all.freeable ? `${mib(all.freeable)} more can be freed` : 'no more can be freed')
         : tile(mib(all.freeable), 'can be freed', basis(nodes, all))}
       ${more && tile(more.count, more.count === 1 ? 'more guest fits' : 'more guests fit',
-        `of ${mib(more.each_mib)} each, ${more.keeps_failover_room ? 'with room kept for a failover' : 'at the sizes that would do'}`)}
+        `of ${mib(more.each_mib)} each, ${more.at_safe_limit ? 'within the safe limit' : more.keeps_failover_room ? 'with room kept for a failover' : 'at the sizes that would do'}`)}
       ${all.growths != null && tile(all.growths, all.growths === 1 ? 'growth' : 'growths', 'served a guest in the last 7 days')}
     </ul>
+    ${nodes.length === 1 && nodes[0].overview.report.overcommit?.map(({memory}) => html`<p class="soft">${overcommit(memory)}</p>`)}
     <${MemoryChart} overviews=${nodes.map(({overview}) => overview)} present=${all} />`;
 }
 

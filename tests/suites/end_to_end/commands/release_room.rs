@@ -145,16 +145,17 @@ fn releases_that_another_node_requests_at_once_do_not_count_on_the_same_room() {
 }
 
 #[test]
-fn doctor_warns_about_missing_swap_only_while_the_node_is_packed() {
+fn doctor_warns_and_names_swap_only_beyond_the_safe_limit() {
     let (node, _daemon) = packed();
     let warns = || {
         let text = node.agent(["doctor"]).stdout;
         Vec::from_iter(text.split_whitespace())
             .join(" ")
-            .contains("and no swap")
+            .contains("4 GiB of swap space on the node raise the limit")
     };
     assert!(warns());
     node.qm(["stop", "104"]).succeeded();
+    node.qm(["stop", "103"]).succeeded();
     eventually("the other VMs fit", || !warns());
 }
 
