@@ -45,7 +45,7 @@ enum Rank {
     /// See [`NodeMemory::set_aside`].
     SetAside,
     /// Idle memory above the configured size, or above what auto-ballooning would give.
-    Idle,
+    Idle(Reverse<u32>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -146,7 +146,7 @@ fn parts(guest: &Party<'_>) -> (Size, [(Rank, Size); 5]) {
         preferred,
         (rank(Purpose::Configured), configured),
         (rank(Purpose::AboveConfigured), stake.in_use),
-        (Rank::Idle, Size::INFINITE),
+        (Rank::Idle(Reverse(guest.proposal.priority)), Size::INFINITE),
     ];
     let (need, most) = (stake.least.min(guest.has), stake.rests_at.max(guest.has));
     let mut below = need;

@@ -98,10 +98,9 @@ impl MemoryTrace {
     pub(super) fn size_and_target(&self, vm: &VmView, now: Moment) -> Option<(Size, Size)> {
         let (trace, memory) = (self.for_process(vm), &vm.memory);
         let all = memory.ceiling.get().unwrap_or(memory.configured);
-        let last = trace
-            .seen
-            .map(|(size, _)| size)
-            .or(boots(vm).then_some(all));
+        // Under a lock, a new process can be the backup of a stopped VM.
+        let starts = boots(vm) && vm.lock.is_none();
+        let last = trace.seen.map(|(size, _)| size).or(starts.then_some(all));
         let has = match memory.balloon.device {
             true => memory.balloon.actual.get().or(last)?,
             false => all,

@@ -9,7 +9,7 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{CpuTimes, NodeMemory, clock, pools};
 use vm_autoscale_model::{
     Capabilities, Capability, CapabilityCause, GuestKind, Limits, Mib, Moment, NodeName,
-    OwnerSettings, Power, Reading, RunPhase, VmId, VmName, VmSettings,
+    OwnerSettings, Power, Reading, VmId, VmName, VmSettings,
 };
 use vm_autoscale_pve::advice::{advise_running, growth_range};
 use vm_autoscale_pve::ladder::ModuleLimits;
@@ -192,10 +192,10 @@ impl VmReadings {
     /// The configuration has a fault, or it is unknown whether the VM runs.
     pub async fn read(layout: &Layout, vm: VmId, config: &VmConfig) -> Result<Self, String> {
         check_readable(vm, config)?;
-        let lock = config.lock.clone();
+
         let read = move |layout: &Layout| {
             let process = QemuProcess::find(layout, vm).map_err(|e| e.to_string())?;
-            let process = process.filter(|it| it.phase(lock.as_deref()) != RunPhase::OnlyBackup);
+
             Ok(process.map(|process| {
                 let threads = process.vcpu_threads().map(|threads| threads.len() as u32);
                 (threads.ok(), process.deflates_on_oom())
@@ -206,6 +206,10 @@ impl VmReadings {
             Some(_) => Some(monitor_answers(layout, vm).await),
             None => None,
         };
+        let answers = answers.filter(|it| {
+            !it.as_ref()
+                .is_ok_and(|answers| crate::vm::is_only_backup(config, answers))
+        });
         let (vcpus, deflates_on_oom) = process.unwrap_or_default();
         Ok(Self {
             at: clock::now(),

@@ -14,7 +14,7 @@ use vm_autoscale_model::{
 use vm_autoscale_pve::cgroup::{Cgroup, MemoryUse};
 use vm_autoscale_pve::container::ContainerRunState;
 use vm_autoscale_pve::process::QemuProcess;
-use vm_autoscale_pve::{ContainerCgroup, VmConfig};
+use vm_autoscale_pve::{ContainerCgroup, VmConfig, qmp};
 
 use super::files::GuestEntry;
 use super::reader::{Depth, FileId, READ_EVERY, file_id};
@@ -39,8 +39,10 @@ pub(super) struct OtherGuest {
     read: Option<(Duration, OtherReading)>,
     /// The control group of a VM whose process was found with this pid file. Its files stay open.
     group: Option<Cgroup>,
-    /// The phase of that process at the last reading.
-    phase: Option<RunPhase>,
+    /// The time at which the process was found, and its uptime then.
+    found: Option<(Duration, Duration)>,
+    /// Whether the guest is known to have executed in that process.
+    has_executed: bool,
 }
 
 impl OtherGuest {
@@ -59,13 +61,13 @@ impl OtherGuest {
         if let Some((then, reading)) = self.read
             && is_same
             && depth != Depth::All
-            && self.phase.is_none_or(|phase| phase == RunPhase::Running)
+            && !reading.is_starting
             && at.saturating_sub(then) < READ_EVERY
         {
             return reading;
         }
         if !is_same {
-            (self.group, self.phase) = (None, None);
+            (self.group, self.found, self.has_executed) = (None, None, false);
         }
         let resources = resources_of(layout, vm, listed, &mut self.group);
         let mut reading = OtherReading {
@@ -75,24 +77,21 @@ impl OtherGuest {
         };
         reading.size = configured_size(listed).filter(|_| reading.runs);
         if let (true, Some(group), Ok(config)) = (reading.runs, &self.group, &listed.config) {
-            let is_settled = self.phase == Some(RunPhase::Running);
-            let process = (!is_settled)
-                .then(|| QemuProcess::find(layout, vm).ok()?)
-                .flatten();
-            let phase =
-                (process.as_ref()).map_or(RunPhase::Running, |it| it.phase(config.lock.as_deref()));
-            self.phase = Some(phase);
+            let uptime = || QemuProcess::find(layout, vm).ok()??.uptime().ok();
+            self.found = self.found.or_else(|| Some((at, uptime()?)));
+            let uptime = (self.found).map_or(Duration::MAX, |(then, uptime)| {
+                uptime + at.saturating_sub(then)
+            });
+            let phase = RunPhase::of(config.lock.as_deref(), uptime, || {
+                self.has_executed = self.has_executed || has_executed(layout, vm);
+                self.has_executed
+            });
+            // A VM that has long been running is not asked when its backup begins.
+            self.has_executed |= phase == RunPhase::Running;
             match phase {
                 RunPhase::OnlyBackup => reading = OtherReading::default(),
-                _ => reading.add_memory(
-                    config,
-                    group,
-                    phase,
-                    process.and_then(|it| it.uptime().ok()),
-                ),
+                _ => reading.add_memory(config, group, phase, uptime),
             }
-        } else {
-            self.phase = None;
         }
         self.read = Some((at, reading));
         reading
@@ -110,13 +109,7 @@ impl OtherReading {
     }
 
     /// Adds what the start and the auto-ballooning of a running VM mean for the node.
-    fn add_memory(
-        &mut self,
-        config: &VmConfig,
-        group: &Cgroup,
-        phase: RunPhase,
-        uptime: Option<Duration>,
-    ) {
+    fn add_memory(&mut self, config: &VmConfig, group: &Cgroup, phase: RunPhase, uptime: Duration) {
         let may_start = phase == RunPhase::Starting;
         let is_auto_ballooned = config.is_auto_ballooned() && !config.is_pinned();
         if !may_start && !is_auto_ballooned {
@@ -124,7 +117,7 @@ impl OtherReading {
         }
         let Ok(used) = group.memory() else { return };
         self.is_starting = may_start;
-        if config.is_windows() && uptime.is_some_and(|uptime| uptime < MemoryDemand::BOOT) {
+        if config.is_windows() && uptime < MemoryDemand::BOOT {
             self.resources.untouched =
                 unoccupied_memory(Some(used), config, config.is_pinned(), config.memory);
         }
@@ -166,6 +159,27 @@ pub(super) fn sum(
     }
     demand.auto_ballooned = Some(sum);
     (all, demand)
+}
+
+/// Whether QEMU confirms that the guest has executed. Blocks. The query has its own thread, since the caller's can belong to
+/// a runtime.
+fn has_executed(layout: &Layout, vm: VmId) -> bool {
+    let socket = layout.qmp_socket(vm);
+    let query = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .ok()?;
+        let status = runtime.block_on(qmp::query_status(&socket));
+        if status.is_err() {
+            runtime.block_on(qmp::collect_late_answers());
+        }
+        status.ok()
+    };
+    let thread = std::thread::Builder::new().spawn(query).ok();
+    thread
+        .and_then(|it| it.join().ok()?)
+        .is_some_and(|status| status.has_executed())
 }
 
 /// The memory that the configuration gives to a VM; `None` for a container.

@@ -16,7 +16,7 @@ use vm_autoscale_host::{clock, pools};
 use vm_autoscale_model::report::{SignKind, is_full};
 use vm_autoscale_model::{
     CapabilityCause, Cores, GuestKind, MemoryNeed, Mib, NodeName, Power, PressureGauge, Reading,
-    Resource, RunPhase, VmId, VmView,
+    Resource, VmId, VmView,
 };
 use vm_autoscale_pve::container::ContainerMemory;
 use vm_autoscale_pve::{Cgroup, ContainerCgroup, QemuProcess, VmConfig, pmxcfs, qmp};
@@ -257,8 +257,7 @@ fn read_kernel(layout: &Layout, guest: LocalGuest) -> Result<(GuestReading, Coun
         GuestKind::Qemu => {
             let process =
                 QemuProcess::find(layout, id).map_err(|e| Power::Unknown(e.to_string()))?;
-            let runs = |it: &QemuProcess| it.phase(config.lock.as_deref()) != RunPhase::OnlyBackup;
-            let process = process.filter(runs).ok_or(Power::Stopped)?;
+            let process = process.ok_or(Power::Stopped)?;
             let group = Cgroup::new(layout, id);
             reading.occupied = group.memory().ok().map(|memory| memory.occupied(&config));
             (group, Some(process))
@@ -314,9 +313,16 @@ async fn read_monitor(
     let system = counters.statistics.system();
     counters.cache_misses.record(clock::now(), &answers, system);
     reading.cache_misses = counters.cache_misses.per_second();
+    let is_stopped = (reading.guest.config.as_ref())
+        .is_ok_and(|config| crate::vm::is_only_backup(config, &answers));
     if let Some(status) = answers.status.ok().filter(|status| !status.running) {
         let why = format!("the VM has the state {}", status.word);
-        (reading.power, reading.cpu_need) = (Power::Suspended(status.word), None);
+        reading.cpu_need = None;
+        reading.power = if is_stopped {
+            Power::Stopped
+        } else {
+            Power::Suspended(status.word)
+        };
         return Err(why);
     }
     let both = answers.balloon?.zip(answers.guest_stats?);

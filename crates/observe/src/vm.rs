@@ -17,7 +17,7 @@ use vm_autoscale_model::{
 };
 use vm_autoscale_pve::ladder::ModuleLimits;
 use vm_autoscale_pve::process::VcpuThread;
-use vm_autoscale_pve::qmp::{Answers, Questions};
+use vm_autoscale_pve::qmp::{Answers, Questions, Status};
 use vm_autoscale_pve::{GuestResources, Running, TargetSize, VmConfig, capabilities};
 
 use super::clock::TimePoint;
@@ -246,12 +246,7 @@ impl VmTracker {
             config,
             most,
         } = subject;
-        let runs = |process: &&ProcessNumbers| {
-            let has_executed = || VcpuThread::have_executed(&process.threads);
-            RunPhase::of(config.lock.as_deref(), Duration::MAX, has_executed)
-                != RunPhase::OnlyBackup
-        };
-        let Some(process) = process.filter(runs) else {
+        let Some(process) = process else {
             *self = Self::default();
             return unmeasured_view(vm, owner, config, Power::Stopped);
         };
@@ -264,6 +259,12 @@ impl VmTracker {
                 stamp_time: self.stamp_time,
                 ..Self::default()
             };
+        }
+        if self
+            .answers()
+            .is_ok_and(|(_, answers)| is_only_backup(config, answers))
+        {
+            return unmeasured_view(vm, owner, config, Power::Stopped);
         }
         self.sample(time);
         let mut view = unmeasured_view(vm, owner, config, self.power());
@@ -357,6 +358,12 @@ impl VmTracker {
             None => Err("QEMU was not asked yet".to_owned()),
         }
     }
+}
+
+/// Whether the QEMU with these `answers` runs only for the backup of a stopped VM.
+pub(super) fn is_only_backup(config: &VmConfig, answers: &Answers) -> bool {
+    let has_executed = || answers.status.as_ref().map_or(true, Status::has_executed);
+    RunPhase::of(config.lock.as_deref(), Duration::MAX, has_executed) == RunPhase::OnlyBackup
 }
 
 /// A view with the configuration only. All measurements are unknown, for the reason that `power` gives.

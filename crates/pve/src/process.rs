@@ -10,7 +10,7 @@ use super::Launch;
 use vm_autoscale_host::file::{read_bytes, read_counters, unless_missing};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{CounterFile, ReadError};
-use vm_autoscale_model::{Mib, RunPhase, VmId};
+use vm_autoscale_model::{Mib, VmId};
 
 /// The QEMU process of a VM, found by its pid file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,13 +61,6 @@ impl VcpuThread {
     pub fn has_run(&self) -> bool {
         self.time >= ticks(1)
     }
-
-    /// Whether the guest with these `threads` has ever executed. The firmware alone takes more CPU time than QEMU needs to
-    /// set a vCPU up. Without threads, this is unknown and counts as yes.
-    pub fn have_executed(threads: &[Self]) -> bool {
-        const SETUP: Duration = Duration::from_millis(50);
-        threads.is_empty() || threads.iter().any(|thread| thread.time > SETUP)
-    }
 }
 
 /// The time since the boot of the node.
@@ -82,12 +75,6 @@ pub fn node_uptime(proc: &Path) -> Result<Duration, ReadError> {
 }
 
 impl QemuProcess {
-    /// The phase of the VM of this process, whose configuration has this `lock`.
-    pub fn phase(&self, lock: Option<&str>) -> RunPhase {
-        let has_executed = || VcpuThread::have_executed(&self.vcpu_threads().unwrap_or_default());
-        RunPhase::of(lock, self.uptime().unwrap_or(Duration::MAX), has_executed)
-    }
-
     /// Finds the process of `vm`; `None` if the VM does not run on this node.
     ///
     /// The pid file alone proves nothing, because process IDs are reused. As in Proxmox VE, the process must be QEMU,

@@ -14,7 +14,7 @@ fn ordinary(id: u32) -> Vm {
     vm.cores(1).memory(SIZE).uses_memory(300.0)
 }
 
-/// A node in a cluster that has 6 GiB for `vms`.
+/// A node in a cluster that has 6.3 GiB for `vms`.
 fn node(vms: impl IntoIterator<Item = Vm>) -> Node {
     let shape = |scenario: &mut Scenario| {
         (scenario.node.memory_mib, scenario.node.base_memory_mib) = (10 * 1024, 2048);
@@ -45,7 +45,7 @@ fn memory_is_reclaimed_under_a_lock_and_without_quorum_and_a_restarted_agent_ret
     for command in ["status", "report", "doctor"] {
         let text = node.agent([command]).stdout;
         assert!(
-            text.contains("Overcommitted 1.3") && text.contains("safe up to 1.1"),
+            text.contains("Overcommitted 1.2") && text.contains("safe up to 1.1"),
             "{text}"
         );
     }
@@ -60,12 +60,15 @@ fn memory_is_reclaimed_under_a_lock_and_without_quorum_and_a_restarted_agent_ret
 
 #[test]
 fn an_auto_ballooned_vm_gets_only_shares() {
-    let node = node([ordinary(101).balloon(SIZE), ordinary(102)]);
+    let node = node([
+        ordinary(101).balloon(2048).uses_memory(1600.0),
+        ordinary(102),
+    ]);
     let _daemon = node.daemon();
     eventually("pvestatd skips the VM", || {
         node.conf(101).contains("shares: 0\n") && sizes_fit(&node)
     });
-    assert!(node.conf(101).contains("balloon: 4096\n"));
+    assert!(node.conf(101).contains("balloon: 2048\n"));
     assert_eq!(node.conf(102), ordinary(102).config());
 }
 
@@ -82,7 +85,7 @@ fn a_stopping_agent_returns_what_fits_and_release_empties_a_balloon_that_is_left
     daemon.says("VM 101 (vm101) has less than its configured 4 GiB");
     daemon.stop();
     let sum = node.vm(101).balloon_target_mib + node.vm(102).balloon_target_mib;
-    assert!((5800..=6144).contains(&sum), "{sum}");
+    assert!((6144..=6450).contains(&sum), "{sum}");
 
     node.set_conf(101, "tags", None);
     node.qm(["stop", "102"]).succeeded();

@@ -79,21 +79,20 @@ fn the_shortage_of_a_node_is_made_good_once() {
     joins(&mut story, holding(103, Mib::gib(8), 1500));
     wait(&mut story, 11);
     above_reserve(&mut story, LOW);
-    let [
-        Change {
-            vm,
-            lever,
-            from,
-            to,
-            ..
-        },
-    ] = story.tick().changes[..]
-    else {
-        panic!("one VM gives way");
-    };
+    let mut freed = 0.0;
+    for Change {
+        vm,
+        lever,
+        from,
+        to,
+        ..
+    } in story.tick().changes
+    {
+        freed += from.value() - to.value();
+        story.vm(vm.get()).running_changes = vec![RunningChange { lever, from, to }];
+    }
     // The rest of the buffer, in whole steps.
-    assert_eq!(from.value() - to.value(), 1152.0);
-    story.vm(vm.get()).running_changes = vec![RunningChange { lever, from, to }];
+    assert_eq!(freed, 1152.0);
     story.snapshot = later(story.snapshot.clone(), TICK);
     assert_eq!(story.tick().changes, []);
 }

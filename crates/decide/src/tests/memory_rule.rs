@@ -124,15 +124,15 @@ fn a_vm_with_deflate_on_oom_is_reduced_deeply_before_others_and_windows_last() {
     let mut node = Node::with(&[8; 3]);
     node.story.vm(101).memory.balloon.deflates_on_oom = true;
     node.story.vm(103).memory.balloon.is_filled_at_boot = true;
-    node.room = 17 * GIB + BUFFER;
+    node.room = 17 * GIB + 2 * BUFFER;
     node.run(5);
     let sizes = node.sizes();
     assert!(
-        sizes[0] < 3200 && sizes[1] >= 6144 && sizes[2] == 8192,
+        sizes[0] < 4600 && sizes[1] >= 6144 && sizes[2] == 8192,
         "{sizes:?}"
     );
 
-    let memory = Mib::gib(10);
+    let memory = Mib::gib(12);
     node.story.snapshot.host.demand.requests = vec![RoomRequest { memory, vm: None }];
     node.run(5);
     assert!(node.sizes()[2] < 8192);

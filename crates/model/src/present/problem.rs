@@ -14,11 +14,11 @@ pub fn quorum_problem(quorate: &Reading<bool>) -> Option<String> {
     match quorate {
         Reading::Known { value: true, .. } => None,
         Reading::Known { value: false, .. } => Some(
-            "the cluster has no quorum; until it has quorum again, the agent only gives guests their lent memory back"
+            "the cluster has no quorum; until it has quorum again, the agent only reclaims and returns memory"
                 .to_owned(),
         ),
         Reading::Unknown(why) => Some(format!(
-            "/etc/pve cannot be read ({why}); until it can be read again, the agent only gives guests their lent memory back"
+            "/etc/pve cannot be read ({why}); until it can be read again, the agent only reclaims and returns memory"
         )),
     }
 }

@@ -111,6 +111,11 @@ pub struct Status {
 }
 
 impl Status {
+    /// Whether the guest has ever executed in this process.
+    pub fn has_executed(&self) -> bool {
+        self.word != "prelaunch"
+    }
+
     /// Whether a person or the guest has stopped the vCPUs. In other states, a task of Proxmox VE can need the monitor.
     pub fn is_paused(&self) -> bool {
         matches!(self.word.as_str(), "paused" | "suspended")

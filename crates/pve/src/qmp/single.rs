@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 
 use vm_autoscale_model::Mib;
 
-use super::answers::{Answer, Balloon, MemorySize, Vcpu, parse_answer, unless_no_device};
+use super::answers::{Answer, Balloon, MemorySize, Status, Vcpu, parse_answer, unless_no_device};
 use super::connection::Connection;
 use super::session::Refusal;
 use super::until_whole;
@@ -27,6 +27,14 @@ pub async fn query_vcpus(socket: &Path) -> Answer<Vec<Vcpu>> {
 /// As [`query_vcpus`].
 pub async fn query_balloon(socket: &Path) -> Answer<Option<Balloon>> {
     unless_no_device(query(socket, "query-balloon").await)
+}
+
+/// The run state of the QEMU at `socket`.
+///
+/// # Errors
+/// As [`query_vcpus`].
+pub async fn query_status(socket: &Path) -> Answer<Status> {
+    parse_answer(query(socket, "query-status").await)
 }
 
 /// The memory of the QEMU at `socket`.
