@@ -64,9 +64,9 @@ pub(super) fn advice(layout: &Layout, waiting: &[VmId], is_offline: bool) -> Str
             "Without the agent, nothing gives {them} more memory: `systemctl start vm-autoscale` serves {them}, and \
              finishes the release when there is room"
         ),
-        Some(state) if state.pause.is_some() => format!(
+        Some(state) if state.pause.is_some() => String::from(
             "The agent finishes the release when there is room. During the pause it returns memory only to a guest that is about to run out: \
-             `vm-autoscale resume` ends the pause"
+             `vm-autoscale resume` ends the pause",
         ),
         Some(_) => format!(
             "The agent serves {them} as before, and finishes the release when there is room"

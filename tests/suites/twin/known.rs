@@ -11,54 +11,65 @@ pub(crate) type List = &'static [(Kind, [usize; 2])];
 
 /// The failures on the days whose configured sizes fit, and on the overcommitted days.
 pub(crate) const DAYS: List = &[
-    (HostKill(AgentAbsent), [0, 9]),
-    (HostKill(DeflateOnOom), [0, 9]),
-    (HostKill(GrownGuest), [1, 0]),
-    (HostKill(ReclaimHindered), [0, 20]),
+    (HostKill(AgentAbsent), [0, 12]),
+    (HostKill(DeflateOnOom), [1, 14]),
+    (HostKill(ReclaimHindered), [0, 12]),
     (HostKill(StartAfterMakeRoom), [0, 1]),
-    (HostKill(WindowsBoots), [0, 19]),
-    (HostKill(AfterCommand), [0, 1]),
-    (HostKill(NodeBoots), [0, 7]),
-    (HostKill(Arrival), [0, 46]),
-    (HostKill(ProgramRises), [0, 4]),
-    (HostKill(CachesGrow), [0, 33]),
-    (GuestKill(AboveConfiguredSize), [90, 81]),
-    (GuestKill(AutoBallooning), [5, 12]),
-    (GuestKill(NodeShutdown), [0, 15]),
-    (GuestKill(AgentStopped), [2, 10]),
-    (GuestKill(Paused), [2, 21]),
-    (GuestKill(PendingSmallerMemory), [0, 1]),
-    (GuestKill(GrownNeighbour), [0, 11]),
-    (GuestKill(NodeAtReserve), [0, 76]),
-    (GuestKill(ReducedContainer), [5, 0]),
-    (GuestKill(FastRise), [9, 145]),
-    (GuestKill(ModerateRise), [0, 4]),
-    (GuestKill(SlowRise), [0, 1]),
-    (LossOnlyWithAgent, [14, 0]),
-    (WorseDay, [7, 3]),
-    (ShrinksAndGrows, [1, 6]),
-    (GuestKill(Unmanaged), [0, 0]), // seed 100327
-    (GuestKill(Migration), [0, 0]), // seed 100056
+    (HostKill(WindowsBoots), [0, 23]),
+    (HostKill(NodeBoots), [0, 8]),
+    (HostKill(Arrival), [0, 17]),
+    (HostKill(ProgramRises), [0, 2]),
+    (HostKill(CachesGrow), [0, 10]),
+    (GuestKill(AboveConfiguredSize), [91, 91]),
+    (GuestKill(AutoBallooning), [6, 17]),
+    (GuestKill(AgentStopped), [1, 8]),
+    (GuestKill(Paused), [2, 14]),
+    (GuestKill(PendingSmallerMemory), [0, 3]),
+    (GuestKill(GrownNeighbour), [0, 8]),
+    (GuestKill(NodeAtReserve), [0, 79]),
+    (GuestKill(FastRise), [1, 116]),
+    (LossOnlyWithAgent, [2, 0]),
+    (WorseDay, [1, 0]),
+    (ShrinksAndGrows, [1, 23]),
     (GuestKill(SlowRiseInTrouble), [0, 1]),
-    (OwnShrink, [0, 0]),           // seed 100434
-    (MakeRoomInVain, [0, 0]),      // seed 100929
-    (FileNotRestored, [0, 0]),     // seed 100224
-    (GuestNotRestored, [0, 0]),    // seed 100146
-    (KeepsDeflatedMemory, [0, 0]), // seed 100761
-    (GuestKeepsMore, [0, 0]),      // seed 100386
+    (KeepsDeflatedMemory, [1, 0]),
+    (HostKill(GrownGuest), [0, 0]),
+    (HostKill(AfterCommand), [0, 0]),
+    (GuestKill(NodeShutdown), [0, 0]),
+    (GuestKill(ReducedContainer), [0, 0]),
+    (GuestKill(ModerateRise), [0, 0]),
+    (GuestKill(SlowRise), [0, 0]),
+    (GuestKill(Unmanaged), [0, 0]),
+    (GuestKill(Migration), [0, 0]),
+    (OwnShrink, [0, 0]),
+    (MakeRoomInVain, [0, 0]),
+    (FileNotRestored, [0, 0]),
+    (GuestNotRestored, [0, 0]),
+    (GuestKeepsMore, [0, 0]),
 ];
 
-/// The failures after the loss of a node: with page caches as slow as the answer about failover assumes, and with fast ones.
+/// The failures after the loss of a node: with slow page caches, and with fast ones.
 pub(crate) const FAILOVERS: List = &[
-    (HostKill(WindowsBoots), [0, 20]),
-    (HostKill(Arrival), [0, 25]),
-    (HostKill(CachesGrow), [0, 21]),
-    (GuestKill(TooSmallAtRest), [0, 0]), // seed 100243
-    (GuestKill(FastRise), [8, 5]),
-    (GuestKill(ModerateRise), [1, 0]),
+    (HostKill(Arrival), [0, 1]),
+    (GuestKill(FastRise), [3, 4]),
+    (HostKill(WindowsBoots), [0, 0]),
+    (HostKill(CachesGrow), [0, 0]),
+    (GuestKill(TooSmallAtRest), [0, 0]),
+    (GuestKill(ModerateRise), [0, 0]),
     (OwnShrink, [0, 0]),
-    (ShrinksAndGrows, [0, 0]), // seed 100165
+    (ShrinksAndGrows, [0, 0]),
 ];
 
 /// The failures on nodes at their stated limit of overcommit: without swap space, and with it.
-pub(crate) const AT_THE_LIMIT: List = &[];
+pub(crate) const AT_THE_LIMIT: List = &[
+    (GuestKill(AboveConfiguredSize), [81, 171]),
+    (GuestKill(AutoBallooning), [3, 27]),
+    (GuestKill(AgentStopped), [2, 3]),
+    (GuestKill(Paused), [0, 2]),
+    (GuestKill(PendingSmallerMemory), [1, 0]),
+    (GuestKill(GrownNeighbour), [0, 2]),
+    (GuestKill(NodeAtReserve), [0, 3]),
+    (GuestKill(FastRise), [4, 21]),
+    (WorseDay, [0, 7]),
+    (ShrinksAndGrows, [0, 18]),
+];

@@ -16,7 +16,7 @@ pub const SLOW_RISE: i64 = 50;
 /// The fastest rise that a real reduced guest has survived.
 pub const MODERATE_RISE: i64 = 200;
 const FASTEST_RISE: i64 = 1024;
-/// The fastest page cache that the answer about failover assumes.
+/// The fastest page cache that the summary counts as slow.
 pub const SLOW_CACHE: i64 = 60;
 /// `host.reserve_memory`.
 pub const RESERVE: i64 = 2048;
