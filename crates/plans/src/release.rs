@@ -136,10 +136,13 @@ impl Release {
         }
         let readings = inputs.vm()?;
         least_balloon(inputs.guest, readings)?;
-        match &readings.answers {
-        Some(Err(why)) if config.has_balloon() && !self.force => Err(format!("it is unknown whether the VM has its configured {size} ({why}); --force does not check that").into()),
-        _ => Ok(readings.balloon().is_some_and(|has| has + Mib(1) < size)),
-    }
+        // A lock is the clearer refusal, and explains a busy monitor.
+        let must_know = config.has_balloon() && config.lock.is_none() && !self.force;
+        if must_know && let Some(Err(why)) = &readings.answers {
+            let unknown = format!("it is unknown whether the VM has its configured {size} ({why})");
+            return Err(format!("{unknown}; --force does not check that").into());
+        }
+        Ok(readings.balloon().is_some_and(|has| has + Mib(1) < size))
     }
 
     /// Plugs DIMMs first, because Proxmox VE refuses a balloon above the memory.

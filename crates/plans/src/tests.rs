@@ -173,7 +173,14 @@ fn a_release_gives_only_the_memory_that_the_account_has() {
 
 #[test]
 fn a_release_asks_only_for_memory_on_which_the_vm_can_rely() {
-    assert_eq!(Node::with(PLAIN).release(false), Ok(None));
+    // Only the monitor knows whether a VM with an unchanged file is reduced.
+    let refusal = Node::with(PLAIN).release(false);
+    assert!(matches!(&refusal, Err(Refusal::Failed(why)) if why.contains("--force")));
+    assert_eq!(Node::with(PLAIN).release(true), Ok(None));
+    assert_eq!(
+        Node::with(&format!("balloon: 0\n{PLAIN}")).release(false),
+        Ok(None)
+    );
     let auto_ballooned = Node::reduced(&format!("balloon: 3072\n{PLAIN}")).free(1024.0);
     assert_eq!(auto_ballooned.release(false), Ok(Some(Mib(3072))));
 

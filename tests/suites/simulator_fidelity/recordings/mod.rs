@@ -28,6 +28,10 @@ use recording::Recording;
 
 /// Files that no test compares, by the beginning of their name, each with the reason.
 const LEFT_OUT: &[(&str, &str)] = &[
+    (
+        "ha-failovers",
+        "HA placements: the tests of the failover compare them",
+    ),
     ("15-guest-dmesg-oom", "what a real guest's kernel wrote"),
     ("30-rrd", "/etc/pve: the node process, not the commands"),
     ("33d-tasks", "task lists: nothing here reads or writes them"),
