@@ -124,7 +124,7 @@ fn a_vm_with_deflate_on_oom_is_reduced_deeply_before_others_and_windows_last() {
     let mut node = Node::with(&[8; 3]);
     node.story.vm(101).memory.balloon.deflates_on_oom = true;
     node.story.vm(103).memory.balloon.is_filled_at_boot = true;
-    node.room = 17 * GIB + BUFFER;
+    node.room = 21 * GIB;
     node.run(5);
     let sizes = node.sizes();
     assert!(
