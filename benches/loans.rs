@@ -106,7 +106,7 @@ fn reclaim_delay() -> (usize, i64) {
     node.write_config("profiles: {default: {watch_first: 0s}}\n");
     let _daemon = node.daemon();
     pause(Duration::from_secs(20));
-    let _request = node.agent_process(["make-room", "60GiB"]);
+    let mut request = node.agent_process(["make-room", "60GiB"]).spawn().unwrap();
     let has_targets = loop {
         let truth = node.truth();
         if truth.vms.values().all(|vm| vm.balloon_target_mib < OWN) {
@@ -114,6 +114,7 @@ fn reclaim_delay() -> (usize, i64) {
         }
         pause(Duration::from_millis(10));
     };
+    request.wait().unwrap();
     let mut decided = Vec::new();
     eventually("the changes are recorded", || {
         let (events, _) = events::read(&Layout::new(node.root()).data_dir()).unwrap();

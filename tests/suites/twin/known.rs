@@ -52,12 +52,8 @@ pub(crate) const DAYS: List = &[
 pub(crate) const FAILOVERS: List = &[
     (HostKill(Arrival), [0, 1]),
     (GuestKill(FastRise), [3, 4]),
-    (HostKill(WindowsBoots), [0, 0]),
-    (HostKill(CachesGrow), [0, 0]),
-    (GuestKill(TooSmallAtRest), [0, 0]),
-    (GuestKill(ModerateRise), [0, 0]),
-    (OwnShrink, [0, 0]),
-    (ShrinksAndGrows, [0, 0]),
+    (HostKill(CachesGrow), [0, 0]), // seed 100042
+    (ShrinksAndGrows, [0, 0]),      // seed 100990
 ];
 
 /// The failures on nodes at their stated limit of overcommit: without swap space, and with it.
