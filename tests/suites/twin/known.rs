@@ -33,19 +33,18 @@ pub(crate) const DAYS: List = &[
     (ShrinksAndGrows, [1, 23]),
     (GuestKill(SlowRiseInTrouble), [0, 1]),
     (KeepsDeflatedMemory, [1, 0]),
-    (HostKill(GrownGuest), [0, 0]),
-    (HostKill(AfterCommand), [0, 0]),
-    (GuestKill(NodeShutdown), [0, 0]),
-    (GuestKill(ReducedContainer), [0, 0]),
-    (GuestKill(ModerateRise), [0, 0]),
-    (GuestKill(SlowRise), [0, 0]),
-    (GuestKill(Unmanaged), [0, 0]),
-    (GuestKill(Migration), [0, 0]),
-    (OwnShrink, [0, 0]),
-    (MakeRoomInVain, [0, 0]),
-    (FileNotRestored, [0, 0]),
-    (GuestNotRestored, [0, 0]),
-    (GuestKeepsMore, [0, 0]),
+    (HostKill(NothingManaged), [0, 0]), // seed 100004
+    (HostKill(GrownGuest), [0, 0]),     // seed 100375
+    (HostKill(AfterCommand), [0, 0]),   // seed 100152
+    (GuestKill(NodeShutdown), [0, 0]),  // seed 100134
+    (GuestKill(Migration), [0, 0]),     // seed 100509
+    (GuestKill(ModerateRise), [0, 0]),  // seed 100070
+    (GuestKill(SlowRise), [0, 0]),      // seed 100108
+    (OwnShrink, [0, 0]),                // seed 100009
+    (FileNotRestored, [0, 0]),          // seed 100224
+    (GuestNotRestored, [0, 0]),         // seed 100108
+    (GuestKeepsMore, [0, 0]),           // seed 100386
+    (UnmanagedKeepsCeiling, [0, 0]),    // seed 100296
 ];
 
 /// The failures after the loss of a node: with slow page caches, and with fast ones.
@@ -68,4 +67,20 @@ pub(crate) const AT_THE_LIMIT: List = &[
     (GuestKill(FastRise), [4, 21]),
     (WorseDay, [0, 7]),
     (ShrinksAndGrows, [0, 18]),
+    (HostKill(AgentAbsent), [0, 0]),     // seed 100065
+    (HostKill(NothingManaged), [0, 0]),  // seed 100038
+    (HostKill(NeedsExceedNode), [0, 0]), // seed 100016
+    (HostKill(DeflateOnOom), [0, 0]),    // seed 100268
+    (HostKill(ReclaimHindered), [0, 0]), // seed 100710
+    (HostKill(WindowsBoots), [0, 0]),    // seed 100032
+    (HostKill(NodeBoots), [0, 0]),       // seed 100545
+    (HostKill(Arrival), [0, 0]),         // seed 100467
+    (HostKill(ProgramRises), [0, 0]),    // seed 100899
+    (HostKill(CachesGrow), [0, 0]),      // seed 100566
+    (GuestKill(ModerateRise), [0, 0]),   // seed 100053
+    (GuestKill(SlowRise), [0, 0]),       // seed 100366
+    (OwnShrink, [0, 0]),                 // seed 100069
+    (FileNotRestored, [0, 0]),           // seed 100472
+    (GuestNotRestored, [0, 0]),          // seed 100214
+    (GuestKeepsMore, [0, 0]),            // seed 100230
 ];
