@@ -238,7 +238,13 @@ impl Lxc {
             if !is_admins && let Err(e) = group.raise_limits(from).await {
                 tracing::warn!("CT {vm}: the agent cannot restore the memory limit of {from}: {e}");
             }
-            return ran;
+            return match ran {
+                // The container had the lower soft limit and needed more, so the next shrink must wait.
+                CommandResult::Declined(why @ OutcomeCause::Overtaken) => {
+                    CommandResult::Undone(why)
+                }
+                ran => ran,
+            };
         }
         // `pct` does not set the kernel's limit if the configuration already had this size.
         let limits = |size| move |files: &ContainerCgroup| files.set_hard_limit(size);

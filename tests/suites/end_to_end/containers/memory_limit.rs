@@ -170,6 +170,10 @@ fn a_slow_pct_is_stopped_if_the_container_outgrows_its_size() {
         1,
         "no undo was needed"
     );
+    eventually("the shrink counts as reverted", || {
+        let history = node.agent(["history", "200", "--output-format", "json"]);
+        history.stdout.contains("\"undone\"")
+    });
 }
 
 /// A node whose agent was killed while it tried a lower soft limit.
