@@ -85,6 +85,9 @@ impl Memory {
         self.swapped = (all - soft.min(hard)).clamp(0.0, limits.swap.min(wanted));
         self.anonymous = wanted - self.swapped;
         if self.kept() > hard {
+            // The kernel drops the cache, and kills before it charges more than the limit.
+            self.anonymous = (hard - self.shared - KERNEL_MIB).max(0.0);
+            (self.cache, self.old_files) = (0.0, 0.0);
             self.max += 1;
             self.oom_kills += 1;
             self.struck_until = now + RECOVERS_S;

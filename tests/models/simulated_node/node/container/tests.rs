@@ -39,6 +39,25 @@ fn a_limit_below_the_need_kills_and_one_below_the_cache_makes_it_read_again() {
 }
 
 #[test]
+fn a_container_occupies_no_more_than_its_limit_in_the_step_of_a_kill() {
+    let (mut memory, _) = lives(1000.0, 1008.0, 0.0, WANTS);
+    let limits = Limits {
+        hard: Some(1008.0),
+        soft: Some(1000.0),
+        swap: 0.0,
+    };
+    let leap = Wants {
+        anonymous: 9000.0,
+        ..WANTS
+    };
+    memory.advance(limits, leap, (10.0, 1.0));
+    assert_eq!(
+        (memory.oom_kills, memory.kept() + memory.cache),
+        (1, 1008.0)
+    );
+}
+
+#[test]
 fn the_soft_limit_alone_kills_nothing() {
     let (held_back, waited) = lives(100.0, 1008.0, 0.0, WANTS);
     assert_eq!(held_back.oom_kills, 0);
