@@ -48,11 +48,13 @@ impl NodeMemory {
         }
     }
 
-    /// The number of pages that the kernel has swapped out since the boot; `None` if it does not report them.
-    pub fn pages_swapped_out(proc: &Path) -> Option<u64> {
-        let text = read_text(&proc.join("vmstat")).ok()?;
-        let mut lines = text.lines();
-        lines.find_map(|line| line.strip_prefix("pswpout ")?.parse().ok())
+    /// The counters with these `names` in `vmstat`; `None` for each that the kernel does not report.
+    pub fn counters<const N: usize>(proc: &Path, names: [&str; N]) -> [Option<u64>; N] {
+        let text = read_text(&proc.join("vmstat")).unwrap_or_default();
+        names.map(|name| {
+            text.lines()
+                .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+        })
     }
 
     fn parse(meminfo: &str, arc_reclaimable: Mib) -> Result<Self, String> {

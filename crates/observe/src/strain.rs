@@ -19,6 +19,8 @@ const STALLING: f64 = 0.1;
 struct Counters {
     at: Duration,
     swapped_out: Option<u64>,
+    /// The pages that kswapd has scanned. It works only for the node, and never for the limit of a control group.
+    scanned: Option<u64>,
     stalled: Option<Duration>,
 }
 
@@ -35,13 +37,19 @@ impl Default for Strain {
 impl Strain {
     /// Whether the node swaps or stalls. `at` is the time by a monotonic clock.
     pub(super) fn read(&mut self, proc: &Path, at: Duration) -> bool {
+        let [swapped_out, scanned] = NodeMemory::counters(proc, ["pswpout", "pgscan_kswapd"]);
         let now = Counters {
             at,
-            swapped_out: NodeMemory::pages_swapped_out(proc),
+            swapped_out,
+            scanned,
             stalled: time_stalled(&proc.join("pressure/memory")).ok(),
         };
         self.0.push(at, now);
         let then = self.0.first().unwrap_or(now);
+        // A container at its own limit also swaps and stalls in the node's counters. Memory from VMs would not help it.
+        if scanned.is_some() && scanned == then.scanned {
+            return false;
+        }
         let seconds = at.saturating_sub(then.at).max(SPAN).as_secs_f64();
         let pages = (now.swapped_out.zip(then.swapped_out)).map(|(a, b)| a.saturating_sub(b));
         let stalled = (now.stalled.zip(then.stalled)).map(|(a, b)| a.saturating_sub(b));
@@ -57,8 +65,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_steady_swapping_or_stalling_is_a_strain() {
-        for (pages, stalled_ms, expected) in [(100, 20, false), (2000, 0, true), (0, 200, true)] {
+    fn only_steady_swapping_or_stalling_of_the_node_itself_is_a_strain() {
+        for (pages, stalled_ms, scanned, expected) in [
+            (100, 20, 500, false),
+            (2000, 0, 500, true),
+            (0, 200, 500, true),
+            (2000, 800, 0, false),
+        ] {
             let dir = tempfile::tempdir().unwrap();
             let (proc, mut strain) = (dir.path(), Strain::default());
             assert!(!strain.read(proc, Duration::ZERO), "without the files");
@@ -66,7 +79,11 @@ mod tests {
             let seen: Vec<bool> = (1..=30_u64)
                 .map(|second| {
                     let busy = 1000 + second.min(15);
-                    let vmstat = format!("pswpin 7\npswpout {}\n", busy * pages);
+                    let vmstat = format!(
+                        "pswpin 7\npswpout {}\npgscan_kswapd {}\n",
+                        busy * pages,
+                        busy * scanned
+                    );
                     fs::write(proc.join("vmstat"), vmstat).unwrap();
                     let pressure = format!("some avg10=0.00 total={}\n", busy * stalled_ms * 1000);
                     fs::write(proc.join("pressure/memory"), pressure).unwrap();
