@@ -194,10 +194,12 @@ fn memory_grows_ahead_of_a_program_that_takes_it(testbed: &mut Testbed) {
     end(testbed, 200);
 }
 
-/// A container that reads 400 MiB again and again, and has capacity for 250 of them, waits for memory. It gets more within a
-/// second. Other work of this machine only makes that longer, so the quickest of three counts. An agent without
-/// optimisation is too slow for that in an emulated guest, and has the three seconds of a VM; `tests/suites/campaign` optimises.
-fn a_container_that_waits_for_memory_grows_within_a_second(testbed: &mut Testbed) {
+/// A container that reads 400 MiB again and again, and has capacity for 250 of them, waits for memory. Most of its memory is
+/// available, so this is memory pressure only after five seconds of paging. Then it gets more within a second.
+///
+/// Other work of this machine only makes that longer, so the quickest of three counts. An agent without optimisation is too
+/// slow for that in an emulated guest, and has the three seconds of a VM; `tests/suites/campaign` optimises.
+fn a_container_grows_as_soon_as_its_paging_counts_as_pressure(testbed: &mut Testbed) {
     let mut reactions = Vec::new();
     for ct in WAITING {
         testbed
@@ -216,7 +218,7 @@ fn a_container_that_waits_for_memory_grows_within_a_second(testbed: &mut Testbed
     }
     eprintln!("waited for more memory, in ms: {reactions:?}");
     let quickest = reactions.into_iter().min();
-    let goal = if cfg!(debug_assertions) { 3000 } else { 1000 };
+    let goal = 5000 + if cfg!(debug_assertions) { 3000 } else { 1000 };
     assert!(quickest.is_some_and(|ms| ms <= goal), "{}", testbed.log());
 }
 
@@ -236,6 +238,8 @@ fn a_full_tmpfs_stays_with_its_container(testbed: &mut Testbed) {
 
 /// The same at the most that the container may have: the agent knows that it is short although its programs need 2 MiB.
 fn a_container_that_thrashes_at_its_maximum_is_recognised(testbed: &mut Testbed) {
+    let scanned = "awk '$1 == \"pgscan_kswapd\" {print $2}' /proc/vmstat";
+    let before = testbed.serial.number(scanned);
     testbed.reads(202, 400);
     testbed.eventually("the maximum is named", |s| {
         let explained = s.serial.run("vm-autoscale --root /node explain 202");
@@ -245,6 +249,11 @@ fn a_container_that_thrashes_at_its_maximum_is_recognised(testbed: &mut Testbed)
         s.number(202, "memory.stat", "workingset_refault_file") > 1000
     });
     assert_eq!(testbed.limit(202), 256);
+    assert_eq!(
+        testbed.serial.number(scanned),
+        before,
+        "kswapd works only for the node"
+    );
     end(testbed, 202);
 }
 
@@ -294,7 +303,7 @@ fn the_agent_gives_containers_of_a_real_kernel_what_they_need() {
     the_throttled_time_shows_the_need_of_a_container(&mut testbed);
     a_full_tmpfs_stays_with_its_container(&mut testbed);
     memory_grows_ahead_of_a_program_that_takes_it(&mut testbed);
-    a_container_that_waits_for_memory_grows_within_a_second(&mut testbed);
+    a_container_grows_as_soon_as_its_paging_counts_as_pressure(&mut testbed);
     a_container_that_thrashes_at_its_maximum_is_recognised(&mut testbed);
     a_cpu_limit_follows_the_load_and_is_released(&mut testbed);
 }
