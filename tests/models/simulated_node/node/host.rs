@@ -128,13 +128,12 @@ impl Host {
             .collect()
     }
 
-    /// /proc/vmstat with the counters of swap and of kswapd, in pages, and of the OOM killer.
+    /// /proc/vmstat with the counters of swap, in pages, and of the OOM killer.
     pub(crate) fn vmstat(&self) -> String {
         format!(
-            "pswpin {}\npswpout {}\npgscan_kswapd {}\noom_kill {}\n",
+            "pswpin {}\npswpout {}\noom_kill {}\n",
             kib(self.memory.swapped_in) / 4,
             kib(self.memory.swapped_out) / 4,
-            kib(self.memory.scanned) / 4,
             self.oom_kills
         )
     }

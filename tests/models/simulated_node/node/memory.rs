@@ -40,8 +40,6 @@ pub(crate) struct Memory {
     /// The totals that were read from swap and written to it.
     pub(crate) swapped_in: f64,
     pub(crate) swapped_out: f64,
-    /// The total that kswapd has scanned, which it does while no memory is free.
-    pub(crate) scanned: f64,
 }
 
 impl Memory {
@@ -65,9 +63,6 @@ impl Memory {
             let spare = self.balance(spec) - spec.memory_mib as f64 * ARC_KEEPS_FREE;
             self.arc += spare.clamp(-ARC_SHRINKS * dt, ARC_GROWS * dt);
             self.arc = self.arc.max(arc.min_mib as f64).min(arc.size_mib as f64);
-        }
-        if self.free(spec) <= 0.0 {
-            self.scanned += SWAP_MIB_PER_S * dt;
         }
         let swapping = self.swap(spec, dt) / (SWAP_MIB_PER_S * dt).max(1e-9);
         let reclaiming = if self.free(spec) > 0.0 { 0.0 } else { 0.5 };

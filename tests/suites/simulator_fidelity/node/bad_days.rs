@@ -73,7 +73,7 @@ fn a_node_with_swap_stalls_instead() {
     eventually("the node swaps in both directions and stalls", || {
         let swaps = |name| number(&node, "proc/vmstat", name) > 1000;
         let is_calm = node.read("proc/pressure/memory").contains("avg10=0.00");
-        swaps("pswpin") && swaps("pswpout") && swaps("pgscan_kswapd") && !is_calm
+        swaps("pswpin") && swaps("pswpout") && !is_calm
     });
     let size = |name| number(&node, "proc/meminfo", name) / 1024;
     let used = size("SwapTotal:") - size("SwapFree:");
