@@ -13,6 +13,7 @@ mod inputs;
 mod prepare;
 mod reach;
 mod release;
+mod repair;
 mod rightsize;
 mod step;
 #[cfg(test)]

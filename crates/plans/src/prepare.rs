@@ -8,6 +8,7 @@ use vm_autoscale_model::{
 use vm_autoscale_pve::advice::{deflation, terraform};
 use vm_autoscale_pve::{Advice, Hotplug, VmConfig, read_notes, set_command};
 
+use crate::repair::repair_steps;
 use crate::{FileEdit, GuestCommand, Inputs, Plan, RecordChange, Refusal, Step, StepResult, reach};
 
 /// What the caller asks of `prepare`.
@@ -56,10 +57,9 @@ impl GuestCommand for Prepare {
         }
         match self.phase {
             Phase::Repair => {
+                let steps = repair_steps(inputs)?;
                 self.phase = Phase::Change;
-                Ok(Plan::of([Step::Repair {
-                    doubts_dimms: false,
-                }]))
+                Ok(Plan::of(steps))
             }
             Phase::Show | Phase::Change => {
                 let (prepared, steps) = advise(inputs, self.order)?;

@@ -17,6 +17,7 @@ use vm_autoscale_model::{
 use vm_autoscale_observe::VmReadings;
 use vm_autoscale_pve::VmConfig;
 
+use crate::repair::repair_steps;
 use crate::{FileEdit, GuestCommand, Inputs, Plan, Refusal, Step, StepResult};
 
 /// The plans of a release, in their order.
@@ -244,13 +245,16 @@ impl Release {
         self.released.prepared = guest.plan_undo(files).unwrap_or_default().restored;
         let mut plan = Plan::last(self.released.listed.then_some(Step::MarkReleased));
         // The restored values can have replaced pending values of `rightsize` or an undo.
-        let repair = Step::Repair {
-            doubts_dimms: false,
+        let optional = |step: Step| {
+            let failure = match step {
+                Step::LowerBalloon(_) => "the VM keeps the memory that auto-ballooning gave it",
+                _ => "the next start is not checked",
+            };
+            Step::Optional(Box::new(step), failure)
         };
-        plan.steps.extend([
-            Step::Optional(Box::new(repair), "the next start is not checked"),
-            Step::Forget(self.by.clone()),
-        ]);
+        plan.steps
+            .extend(repair_steps(inputs)?.into_iter().map(optional));
+        plan.steps.push(Step::Forget(self.by.clone()));
         let repairs = guest.next_start(files, false).unwrap_or_default().repairs;
         if !repairs.is_empty() || !guest.own_pending(files).unwrap_or_default().is_empty() {
             let remove = Box::new(Step::Edit(FileEdit::RemoveSpentLine));

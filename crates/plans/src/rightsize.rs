@@ -12,6 +12,7 @@ use vm_autoscale_model::{
     OutcomeCause, Resource, Selection, Setting, SizesSet, VmId, least_after_one_cut,
 };
 
+use crate::repair::repair_steps;
 use crate::{FileEdit, GuestCommand, Inputs, Plan, RecordChange, Refusal, Step};
 
 /// The states in which high availability moves the configuration file of a guest (pve-ha-manager: Manager.pm).
@@ -59,10 +60,9 @@ impl GuestCommand for Rightsize {
                     && !guest.next_start(inputs.files, false)?.repairs.is_empty()
                     && busy(inputs)?.is_none() =>
             {
+                let steps = repair_steps(inputs)?;
                 self.phase = Phase::Change;
-                Plan::of([Step::Repair {
-                    doubts_dimms: false,
-                }])
+                Plan::of(steps)
             }
             (Phase::Repair | Phase::Change, None) => self.change(inputs, order)?,
             (Phase::ReadBack { from, to }, None) => {

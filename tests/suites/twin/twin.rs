@@ -306,6 +306,13 @@ fn density() {
     }
 }
 
+/// On this day, a tool deletes `shares` in a released VM, pvestatd raises the VM to its ceiling, and a second release follows.
+#[test]
+fn a_repair_of_shares_takes_back_what_auto_ballooning_gave() {
+    let findings = run(&generate::day(238_996_856_550)).with_agent;
+    assert!(first_of(&findings, Kind::CommandOvercommits).is_none());
+}
+
 #[test]
 fn skipping_the_time_at_rest_changes_no_finding() {
     for day in seeds().take(2).map(generate::day) {

@@ -37,6 +37,33 @@ fn doctor(node: &Node, vm: u32) -> String {
 }
 
 #[test]
+fn a_command_that_repairs_shares_takes_back_the_unneeded_memory_from_auto_ballooning() {
+    let node = Node::shaped(|it| it.ballooning.every_s = 0.2, [101, 102, 103].map(plain));
+    node.write_config(LIMITS);
+    run(&node, "prepare --all --yes");
+    for vm in 101..=103 {
+        power_cycle(&node, vm);
+        qm(&node, &format!("set {vm} --delete shares"));
+    }
+    let targets = || [101, 102, 103].map(|vm| node.vm(vm).balloon_target_mib);
+    eventually("pvestatd has raised the VMs", || targets() == [6144; 3]);
+    node.set_load(103, |load| load.memory_mib = 4500.0.into());
+    eventually("VM 103 reports its need", || {
+        let report = node
+            .agent(["report", "103", "--output-format", "json"])
+            .json();
+        report["guests"][0]["memory"]["now"].as_f64() > Some(4400.0)
+    });
+
+    run(&node, "prepare 101 103 --yes");
+    run(&node, "release 102 --offline");
+    eventually("only VM 103 keeps the memory", || {
+        targets() == [4096, 4096, 6144]
+    });
+    assert_eq!(node.vm(103).oom_kills, 0);
+}
+
+#[test]
 fn the_agent_repairs_its_values_after_a_playbook_and_after_terraform() {
     let node = prepared([plain(101).cpu(3.8), plain(102)]);
     let daemon = started(&node);
