@@ -199,7 +199,10 @@ fn file_update(
         FileUpdate::Size(method.method, size),
     );
     if vm.kind() == GuestKind::Lxc {
-        return (is_within && memory.configured < size).then_some(present);
+        // `pct set` makes the size the hard limit for a moment, at which the kernel can kill a throttled program.
+        let is_throttled = method.allocation < configured
+            && memory.need.value().is_some_and(gates::is_under_pressure);
+        return (is_within && memory.configured < size && !is_throttled).then_some(present);
     }
     // A guest has all its memory until its balloon driver runs, which also sends the statistics.
     let in_file = memory

@@ -306,3 +306,24 @@ fn a_reboot_and_a_scale_up_by_the_agent_are_no_deflation() {
     assert_eq!(deflations(&mut harness, &[(6144, 4200); 9]), 0);
     assert_eq!(deflations(&mut harness, &[(6400, 6300)]), 1);
 }
+
+#[test]
+fn the_file_of_a_reduced_container_is_not_written_while_it_is_throttled() {
+    let writes = |pressure| {
+        let mut container = super::starts::container(None);
+        container.configured_options.kind = vm_autoscale_model::GuestKind::Lxc;
+        container.memory.configured = Mib(512);
+        container.memory.ceiling = Reading::known(Mib(1024), NOW, Source::Cgroup);
+        container.memory.need = memory_need(700).map(|mut need| {
+            need.pressure = pressure;
+            need
+        });
+        let mut harness = Harness::with_vms([container]);
+        harness.snapshot.host.memory_available = Reading::known(Mib(1024), NOW, Source::Proc);
+        (0..5).any(|_| {
+            wait(&mut harness, 10);
+            !harness.tick().reclaimed.file_updates.is_empty()
+        })
+    };
+    assert_eq!([false, true].map(writes), [true, false]);
+}

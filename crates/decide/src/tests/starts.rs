@@ -78,7 +78,7 @@ fn a_vm_that_was_not_changed_before_its_start_is_left_as_the_admin_started_it() 
 }
 
 /// A container with 16 GiB, of which it needs 600 MiB, and that used all of them at the time `at`.
-fn container(at: Option<Moment>) -> VmView {
+pub(super) fn container(at: Option<Moment>) -> VmView {
     let mut container = vm(101);
     container.can = Capabilities::none("it is a container");
     let limits = now(Amount::Memory(Mib(16)), Amount::Memory(Mib::gib(64)));
