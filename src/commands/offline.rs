@@ -27,7 +27,7 @@ use vm_autoscale_model::{
     Settings, VmId, VmName, VmRef,
 };
 use vm_autoscale_notify as notify;
-use vm_autoscale_plans::Refusal;
+use vm_autoscale_plans::{Refusal, Release};
 use vm_autoscale_pve::{CommandLimits, Datacenter, Qm, VmConfig, VmList, pmxcfs};
 use vm_autoscale_record::{EventLog, journal};
 
@@ -184,7 +184,8 @@ async fn restore_or_store(
     force: bool,
 ) -> Result<Reply<Released>, String> {
     let Context { layout, node, .. } = context;
-    let finished = match attempt::attempt(context, guest.id, Actor::Root, (force, false)).await {
+    let release = Release::new(guest.id, Actor::Root, force);
+    let finished = match attempt::attempt(context, release).await {
         Ok(finished) => finished,
         Err(Refusal::LacksMemory(lacks)) => {
             let id = command_id();

@@ -18,7 +18,7 @@ use vm_autoscale_cluster::ReleaseRequest;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{Command, EventKind, VmId};
-use vm_autoscale_plans::Refusal;
+use vm_autoscale_plans::{Refusal, Release};
 
 pub(super) use machine::{Place, Releases, StoredRelease};
 pub(crate) use requests::stored_releases;
@@ -181,11 +181,12 @@ async fn run_attempt(
         }
         Ok(None) | Err(_) => {}
     }
-    let (force, by) = (attempt.request.force, attempt.request.by.clone());
+    let mut release = Release::new(vm, attempt.request.by.clone(), attempt.request.force);
+    (release.has_lacked_memory, release.is_retry) = (attempt.has_lacked_memory, attempt.is_retry);
     // A request of another node moves to the disk.
     requests::store(layout, vm, attempt.request).await?;
     remove_request(layout.clone(), at, Place::Cluster).await;
-    match attempt::attempt(&context, vm, by, (force, attempt.has_lacked_memory)).await {
+    match attempt::attempt(&context, release).await {
         Ok(result) => Ok(AttemptEnd::Released(result)),
         Err(Refusal::LacksMemory(lacks)) => Ok(AttemptEnd::NoCapacity(lacks)),
         Err(why) => Err(problem(vm, why).message),

@@ -60,8 +60,10 @@ pub(super) struct NodeMemory {
     pub(super) requested: Size,
     /// The same plus the memory that starting VMs have not touched yet.
     starting: Size,
-    /// See [`MemoryAccount::vms`].
+    /// See [`MemoryAccount`].
     sizes: BTreeMap<VmId, Mib>,
+    shrinking: BTreeMap<VmId, Mib>,
+    just_stopped: Mib,
     /// The reason why `untouched` is incomplete.
     pub(super) unknown: Option<Missing>,
     /// The memory that the running shrinks will free.
@@ -93,6 +95,8 @@ struct Managed {
     being_freed: Size,
     /// The additional memory that would be counted if all guests had their configured sizes.
     below_configured: Size,
+    /// The same for the `balloon` in their files, which VMs get at any power cycle.
+    below_file: Size,
     /// The largest balloon that its guest can deflate.
     deflatable: Size,
     /// The memory above their targets that starting VMs touch before their balloons arrive.
@@ -100,6 +104,7 @@ struct Managed {
     /// The configured sizes of the VMs, and the memory with which each counts.
     configured: Size,
     sizes: BTreeMap<VmId, Mib>,
+    shrinking: BTreeMap<VmId, Mib>,
 }
 
 impl Managed {
@@ -147,8 +152,13 @@ impl Managed {
         self.growing += (target - has).max(Size::ZERO);
         self.being_freed += (has - target).max(Size::ZERO);
         self.below_configured += configured - target;
+        let in_file = memory.balloon.configured.unwrap_or_default();
+        self.below_file += (Size::from(in_file) - occupied - untouched).max(Size::ZERO);
         if memory.balloon.deflates_on_oom {
             self.deflatable = self.deflatable.max(reclaimed);
+        }
+        if target < has {
+            self.shrinking.insert(vm.id, target.to_mib());
         }
         self.configured += configured;
         self.sizes.insert(vm.id, (occupied + untouched).to_mib());
@@ -273,12 +283,14 @@ impl NodeMemory {
             of_others,
             of_windows: windows,
             under_limits: (most - used - managed.growing)
-                .min(most_committed - used - counted - of_others),
+                .min(most_committed - used - counted - of_others - managed.below_file),
             overcommit: overcommit.min(counted + of_others - starting),
             untouched: counted + of_others,
             requested,
             starting,
+            just_stopped: learned.stops.record(&sizes, now),
             sizes,
+            shrinking: managed.shrinking,
             unknown: others.err(),
             being_freed: managed.being_freed,
             buffer,
@@ -334,6 +346,8 @@ impl NodeMemory {
                 free,
                 unoccupied,
                 vms,
+                shrinking: self.shrinking,
+                just_stopped: self.just_stopped,
             }),
             Err,
         )

@@ -16,6 +16,10 @@ pub struct MemoryAccount {
     pub unoccupied: Size,
     /// The memory with which each running VM is counted.
     pub vms: BTreeMap<VmId, Mib>,
+    /// The targets of the balloons that are still taking memory from their VMs. QEMU does not report them.
+    pub shrinking: BTreeMap<VmId, Mib>,
+    /// The memory of the VMs that have only just stopped. It counts as free, but they may be in a power cycle.
+    pub just_stopped: Mib,
 }
 
 impl MemoryAccount {
@@ -35,6 +39,17 @@ impl MemoryAccount {
     /// its balloon driver runs.
     pub fn lacks_for(&self, vm: VmId, size: Mib) -> Option<Mib> {
         self.lacks(size.saturating_sub(*self.vms.get(&vm)?))
+    }
+
+    /// The account after the VMs that have only just stopped have started again.
+    #[must_use]
+    pub fn after_restarts(&self) -> Self {
+        Self {
+            free: self.free - self.just_stopped.into(),
+            unoccupied: self.unoccupied - self.just_stopped.into(),
+            just_stopped: Mib::ZERO,
+            ..self.clone()
+        }
     }
 
     /// Counts `vm` with at least `size`, if it runs.

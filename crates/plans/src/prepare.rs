@@ -62,7 +62,7 @@ impl GuestCommand for Prepare {
                 Ok(Plan::of(steps))
             }
             Phase::Show | Phase::Change => {
-                let (prepared, steps) = advise(inputs, self.order)?;
+                let (prepared, steps) = advise(inputs, self.order, self.phase)?;
                 let commits = live_balloon(inputs, &prepared)?;
                 let obstacle = match commits {
                     Some(size) => balloon_obstacle(inputs, size)?,
@@ -111,6 +111,7 @@ impl Prepare {
 fn advise(
     inputs: &Inputs<'_, impl SharedFiles>,
     order: PrepareOrder,
+    phase: Phase,
 ) -> Result<(Prepared, Vec<Step>), Refusal> {
     let Inputs {
         files,
@@ -165,18 +166,20 @@ fn advise(
         deflates,
     })];
     steps.extend((!set.is_empty()).then(|| Step::Configure(set.clone())));
-    // `qm set --balloon` would also return the reclaimed memory, which the node may not have.
+    // `qm set --balloon` would also return the reclaimed memory, which the node may not have, and would end a shrink.
     let reduced = inputs
         .vm()?
         .balloon()
         .filter(|has| *has + Mib(1) < config.memory_given());
     let reduced = reduced.filter(|_| set.iter().any(|set| set.option == "balloon"));
-    steps.extend(reduced.map(|has| {
-        Step::Optional(
-            Box::new(Step::LowerBalloon(has)),
+    if let Some(has) = reduced.filter(|_| phase == Phase::Change) {
+        let account = inputs.memory()?.as_ref().ok();
+        let target = account.and_then(|account| account.shrinking.get(&vm));
+        steps.push(Step::Optional(
+            Box::new(Step::LowerBalloon(target.map_or(has, |to| has.min(*to)))),
             "it has got its reclaimed memory back",
-        )
-    }));
+        ));
+    }
     steps.push(Step::Record(RecordChange::SetBaseline(all)));
     steps.extend(deflates.then_some(Step::Edit(FileEdit::AddDeflation)));
     // A stopped VM gets memory hotplug at once, so its file does not reveal that the guest has never booted with it.

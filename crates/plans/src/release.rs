@@ -39,6 +39,8 @@ pub struct Release {
     /// Whether the node has lacked the memory at an earlier attempt. The VM can have got it since from the idle memory of
     /// released neighbours, which only the agent can take back.
     pub has_lacked_memory: bool,
+    /// Whether the agent, and not an admin, has chosen the time of this attempt. It can fall into another VM's power cycle.
+    pub is_retry: bool,
     phase: Phase,
     /// The answer.
     pub released: Released,
@@ -75,6 +77,7 @@ impl Release {
             by,
             force,
             has_lacked_memory: false,
+            is_retry: false,
             phase: Phase::Check,
             released: Released {
                 vmid: vm,
@@ -104,7 +107,11 @@ impl Release {
             let account = inputs.memory()?.as_ref().map_err(|why| {
                 format!("it is unknown whether the node has the memory for the VM's configured {size} ({why}); --force does not check that")
             })?;
-            if let Some(lacks) = account.lacks_for(vm, size) {
+            let lacks = match self.is_retry {
+                true => account.after_restarts().lacks_for(vm, size),
+                false => account.lacks_for(vm, size),
+            };
+            if let Some(lacks) = lacks {
                 return Err(Refusal::LacksMemory(lacks));
             }
         }

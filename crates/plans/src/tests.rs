@@ -78,8 +78,37 @@ impl Node {
             free: Size(free),
             unoccupied: Size(free.max(2048.0)),
             vms: [(vm(), self.guest().config.memory_given())].into(),
+            ..MemoryAccount::default()
         }));
         self
+    }
+
+    /// The same node with a monitor that answers: the VM has 2 GiB of its `memory`.
+    fn answering(mut self, memory: Mib) -> Self {
+        let running = self.readings.vm.as_mut().unwrap().as_mut().unwrap();
+        running.answers = Some(Ok(Answers {
+            balloon: Ok(Some(Balloon {
+                actual: Mib(2048),
+                max_mem: Some(memory),
+            })),
+            guest_stats: Ok(Some(GuestStats {
+                last_update: Some(running.at),
+                total: Some(Mib(2048)),
+                available: Some(Mib(1024)),
+                ..GuestStats::default()
+            })),
+            memory: Ok(MemorySize {
+                base: memory,
+                plugged: Mib::ZERO,
+            }),
+            cut_off: None,
+            ..Answers::timed_out()
+        }));
+        self
+    }
+
+    fn account(&mut self) -> &mut MemoryAccount {
+        self.readings.memory.as_mut().unwrap().as_mut().unwrap()
     }
 
     fn set(&self, name: &str, value: &str) {
@@ -169,6 +198,19 @@ fn a_release_gives_only_the_memory_that_the_account_has() {
     unknown.readings.memory = Some(Err("no meminfo".to_owned()));
     let refusal = unknown.release(false);
     assert!(matches!(&refusal, Err(Refusal::Failed(why)) if why.contains("no meminfo")));
+}
+
+#[test]
+fn only_an_admin_gives_away_the_memory_of_a_vm_that_has_just_stopped() {
+    let mut node = Node::reduced(PLAIN).free(6144.0);
+    node.account().just_stopped = Mib(4096);
+    assert_eq!(node.release(false), Ok(Some(Mib(8192))));
+    let mut retry = Release::new(vm(), Actor::Root, false);
+    retry.is_retry = true;
+    assert_eq!(
+        node.plan(&mut retry).err(),
+        Some(Refusal::LacksMemory(Mib(4096)))
+    );
 }
 
 #[test]
@@ -316,26 +358,7 @@ fn prepare_after_a_pending_undo_moves_the_agents_balloon_only_into_free_memory()
         }
         let path = config_path(&node(), vm());
         prepared.files.put(&path, Some(&lines.text()));
-        let mut node = prepared.free(free);
-        let running = node.readings.vm.as_mut().unwrap().as_mut().unwrap();
-        running.answers = Some(Ok(Answers {
-            balloon: Ok(Some(Balloon {
-                actual: Mib(2048),
-                max_mem: Some(Mib(12288)),
-            })),
-            guest_stats: Ok(Some(GuestStats {
-                last_update: Some(running.at),
-                total: Some(Mib(2048)),
-                available: Some(Mib(1024)),
-                ..GuestStats::default()
-            })),
-            memory: Ok(MemorySize {
-                base: Mib(12288),
-                plugged: Mib::ZERO,
-            }),
-            cut_off: None,
-            ..Answers::timed_out()
-        }));
+        let node = prepared.free(free).answering(Mib(12288));
         let memory = Some(RequestedLimits {
             min: None,
             max: Some(Bound::Size(Mib(12288))),
@@ -356,4 +379,27 @@ fn prepare_after_a_pending_undo_moves_the_agents_balloon_only_into_free_memory()
         "{refused:?}"
     );
     assert!(commits(8192.0).unwrap() >= Some(Mib(8192)));
+}
+
+#[test]
+fn prepare_lets_a_shrink_continue() {
+    let mut node = Node::with(PLAIN).free(0.0).answering(Mib(8192));
+    node.account().shrinking.insert(vm(), Mib(1536));
+    let memory = Some(RequestedLimits {
+        min: None,
+        max: Some(Bound::Size(Mib(12288))),
+    });
+    let order = PrepareOrder {
+        vm: vm(),
+        deflate_on_oom: false,
+        only_needed: false,
+        limits: AdminLimits { cpu: None, memory },
+    };
+    let mut command = Prepare::new(order, false);
+    node.plan(&mut command).unwrap();
+    let steps = node.plan(&mut command).unwrap().steps;
+    assert!(
+        matches!(&steps[2], Step::Optional(step, _) if matches!(**step, Step::LowerBalloon(Mib(1536)))),
+        "{steps:?}"
+    );
 }

@@ -4,7 +4,7 @@ use crate::commands::Context;
 use crate::commands::run::{problem, run_command, with_inputs};
 use vm_autoscale_api::Released;
 use vm_autoscale_cluster::{restore_command_from_notes, unknown_line};
-use vm_autoscale_model::{Actor, GuestKind, ReleaseWarning, VmId};
+use vm_autoscale_model::{GuestKind, ReleaseWarning, VmId};
 use vm_autoscale_observe::reduced_balloon;
 use vm_autoscale_plans::{Refusal, Release, is_listed};
 
@@ -65,20 +65,17 @@ pub(crate) async fn absence_reason(
     }))
 }
 
-/// Tries to release `vm` for the user `by`. With `force`, the VM also gets memory that the node does not have.
+/// Makes one attempt of `release`.
 ///
 /// # Errors
 /// The condition that the release waits for. Completed steps are not reverted.
 pub(crate) async fn attempt(
     context: &Context,
-    vm: VmId,
-    by: Actor,
-    (force, has_lacked_memory): (bool, bool),
+    mut release: Release,
 ) -> Result<ReleaseResult, Refusal> {
+    let vm = release.released.vmid;
     // Store a clone's shared data first: after a partial restore, its sizes no longer identify its source.
     context.executor.facts(vm).await.map_err(String::from)?;
-    let mut release = Release::new(vm, by, force);
-    release.has_lacked_memory = has_lacked_memory;
     run_command(context, vm, &mut release).await?;
     Ok(ReleaseResult {
         released: release.released,

@@ -147,6 +147,8 @@ pub(super) struct Attempt {
     pub(super) is_first: bool,
     /// Whether the node has lacked the memory at the last attempt.
     pub(super) has_lacked_memory: bool,
+    /// Whether the sender has had an answer already.
+    pub(super) is_retry: bool,
     /// Only store the request, and fail with this reason.
     pub(super) obstacle: Option<String>,
 }
@@ -389,6 +391,7 @@ impl<C> Transition<'_, C> {
         self.effects.push(Effect::Attempt(Attempt {
             request: release.request.clone(),
             has_lacked_memory: release.lacks_memory,
+            is_retry: release.unanswered.is_none(),
             is_first: std::mem::take(&mut release.is_new),
             obstacle,
         }));

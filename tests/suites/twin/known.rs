@@ -19,7 +19,7 @@ pub(crate) const DAYS: List = &[
     (HostKill(NodeBoots), [0, 8]),
     (HostKill(Arrival), [0, 17]),
     (HostKill(ProgramRises), [0, 2]),
-    (HostKill(CachesGrow), [0, 10]),
+    (HostKill(CachesGrow), [0, 6]),
     (GuestKill(AboveConfiguredSize), [91, 91]),
     (GuestKill(AutoBallooning), [6, 17]),
     (GuestKill(AgentStopped), [1, 8]),

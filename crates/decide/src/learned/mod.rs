@@ -16,6 +16,7 @@ use crate::proposal::Proposal;
 mod backoff;
 mod hand_hold;
 mod resource;
+mod stops;
 mod transfer;
 
 pub(crate) use backoff::Failures;
@@ -47,6 +48,8 @@ pub struct Learned {
     /// The last decision during which a command gave memory to a VM.
     #[serde(skip)]
     committed: Option<Moment>,
+    #[serde(skip)]
+    pub(super) stops: stops::Stops,
 }
 
 impl Default for Learned {
@@ -58,6 +61,7 @@ impl Default for Learned {
             was_reduced: BTreeMap::new(),
             memory: None,
             committed: None,
+            stops: stops::Stops::default(),
         }
     }
 }

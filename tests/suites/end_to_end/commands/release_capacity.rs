@@ -1,5 +1,7 @@
 //! Tests of a node that lacks the memory for the configured sizes: its release, its swap and its OOM killer.
 
+use std::time::{Duration, Instant};
+
 use crate::support::command::Command;
 use crate::support::{Daemon, Node, Run, Vm, eventually};
 
@@ -73,6 +75,17 @@ fn a_release_gives_back_what_fits_and_the_rest_is_served_until_there_is_capacity
 
     node.agent(["release", "--all", "--force"]).succeeded();
     assert_eq!(sizes(&node), [OWN; 3]);
+}
+
+#[test]
+fn a_waiting_release_leaves_the_memory_of_a_vm_that_has_just_stopped() {
+    let (node, _daemon) = overcommitted();
+    node.agent(["release", "101"]).succeeded();
+    says(&node.agent(["release", "102"]), "the node lacks ");
+    let stopped = Instant::now();
+    node.qm(["stop", "101"]).succeeded();
+    eventually("the release ends", || !node.conf(102).contains("autoscale"));
+    assert!(stopped.elapsed() >= Duration::from_secs(30));
 }
 
 #[test]

@@ -110,6 +110,7 @@ impl Process {
             Command::Release => {
                 let mut release = Release::new(vm, Actor::Root, false);
                 release.has_lacked_memory = self.retries.contains_key(&id);
+                release.is_retry = release.has_lacked_memory;
                 return run.run(release).map(drop);
             }
             Command::Undo => return run.run(UndoPrepare::new(vm, true)).map(drop),
