@@ -17,6 +17,7 @@ use vm_autoscale_model::{
     Moment, Power, Reading, ReclaimCause, Resource, RunPhase, Size, Snapshot, VmId, VmView,
 };
 
+use super::failover::BALLOON_FREES;
 use super::learned::Learned;
 use super::memory_trace::MemoryTrace;
 use super::node_capacity::{
@@ -31,6 +32,9 @@ const CLEARLY_AVAILABLE: f64 = 0.2;
 
 /// The fraction of its untouched memory that a starting VM fills at 400 MiB a second, while its balloon takes 200.
 const FILLS_BEFORE_BALLOON: f64 = 2.0 / 3.0;
+
+/// The memory that one balloon frees in the 20 seconds in which a starting VM fills 8 GiB.
+const FREED_DURING_START: Size = Size(BALLOON_FREES * 20.0);
 
 /// The memory of the node in this tick. Free amounts are above the reserve, and negative below it.
 #[derive(Debug, Clone, PartialEq)]
@@ -93,6 +97,8 @@ struct Managed {
     unmeasured: Size,
     growing: Size,
     being_freed: Size,
+    /// The part of that memory which comes too late for a VM that starts now.
+    freed_late: Size,
     /// The additional memory that would be counted if all guests had their configured sizes.
     below_configured: Size,
     /// The same for the `balloon` in their files, which VMs get at any power cycle.
@@ -151,6 +157,7 @@ impl Managed {
         }
         self.growing += (target - has).max(Size::ZERO);
         self.being_freed += (has - target).max(Size::ZERO);
+        self.freed_late += (occupied.min(has) - target - FREED_DURING_START).max(Size::ZERO);
         self.below_configured += configured - target;
         let in_file = memory.balloon.configured.unwrap_or_default();
         self.below_file += (Size::from(in_file) - occupied - untouched).max(Size::ZERO);
@@ -254,13 +261,19 @@ impl NodeMemory {
 
         let full_buffer = usual_buffer + usual_buffer.min(managed.deflatable) + for_arc;
         let lacks = below_configured - free - tolerated - managed.being_freed;
+        // One long shrink is too slow for starting VMs, so more balloons must move at once.
+        let in_time = reported - reserve + managed.being_freed - managed.freed_late;
+        let too_late = (starting - requested - in_time).clamp(Size::ZERO, managed.freed_late);
         let (buffer, rounding) = match lacks - usual_buffer * 0.25 {
             // If the node is swapping, the memory that it reports as free cannot be relied on.
             _ if is_strained => (
                 usual_buffer + (free + tolerated).max(Size::ZERO),
                 Size::ZERO,
             ),
-            more if more > Size::ZERO => (more.min(full_buffer.max(managed.overshoot)), Size::ZERO),
+            more if more > Size::ZERO => (
+                more.min(full_buffer.max(managed.overshoot)) + too_late,
+                Size::ZERO,
+            ),
             _ if requested > Size::ZERO => (Size::ZERO, Size::ZERO),
             _ => (Size::ZERO, lacks.max(Size::ZERO)),
         };

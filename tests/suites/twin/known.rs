@@ -26,8 +26,8 @@ pub(crate) const DAYS: List = &[
     (GuestKill(Paused), [2, 14]),
     (GuestKill(PendingSmallerMemory), [0, 3]),
     (GuestKill(GrownNeighbour), [0, 8]),
-    (GuestKill(NodeAtReserve), [0, 79]),
-    (GuestKill(FastRise), [1, 116]),
+    (GuestKill(NodeAtReserve), [0, 78]),
+    (GuestKill(FastRise), [1, 117]),
     (LossOnlyWithAgent, [2, 0]),
     (WorseDay, [1, 0]),
     (ShrinksAndGrows, [1, 23]),
@@ -49,8 +49,8 @@ pub(crate) const DAYS: List = &[
 
 /// The failures after the loss of a node: with slow page caches, and with fast ones.
 pub(crate) const FAILOVERS: List = &[
-    (HostKill(Arrival), [0, 1]),
-    (GuestKill(FastRise), [3, 4]),
+    (GuestKill(FastRise), [3, 5]),
+    (HostKill(Arrival), [0, 0]),    // seed 700405
     (HostKill(CachesGrow), [0, 0]), // seed 100042
     (ShrinksAndGrows, [0, 0]),      // seed 100990
 ];
