@@ -180,6 +180,20 @@ impl Node {
     }
 }
 
+fn prepare_for_12_gib() -> Prepare {
+    let memory = Some(RequestedLimits {
+        min: None,
+        max: Some(Bound::Size(Mib(12288))),
+    });
+    let order = PrepareOrder {
+        vm: vm(),
+        deflate_on_oom: false,
+        only_needed: false,
+        limits: AdminLimits { cpu: None, memory },
+    };
+    Prepare::new(order, false)
+}
+
 fn to_gib(size: u64) -> Resize {
     Resize::To(Amount::Memory(Mib::gib(size)))
 }
@@ -359,17 +373,7 @@ fn prepare_after_a_pending_undo_moves_the_agents_balloon_only_into_free_memory()
         let path = config_path(&node(), vm());
         prepared.files.put(&path, Some(&lines.text()));
         let node = prepared.free(free).answering(Mib(12288));
-        let memory = Some(RequestedLimits {
-            min: None,
-            max: Some(Bound::Size(Mib(12288))),
-        });
-        let order = PrepareOrder {
-            vm: vm(),
-            deflate_on_oom: false,
-            only_needed: false,
-            limits: AdminLimits { cpu: None, memory },
-        };
-        let mut command = Prepare::new(order, false);
+        let mut command = prepare_for_12_gib();
         node.plan(&mut command).unwrap();
         node.plan(&mut command).map(|plan| plan.commits)
     };
@@ -385,17 +389,7 @@ fn prepare_after_a_pending_undo_moves_the_agents_balloon_only_into_free_memory()
 fn prepare_lets_a_shrink_continue() {
     let mut node = Node::with(PLAIN).free(0.0).answering(Mib(8192));
     node.account().shrinking.insert(vm(), Mib(1536));
-    let memory = Some(RequestedLimits {
-        min: None,
-        max: Some(Bound::Size(Mib(12288))),
-    });
-    let order = PrepareOrder {
-        vm: vm(),
-        deflate_on_oom: false,
-        only_needed: false,
-        limits: AdminLimits { cpu: None, memory },
-    };
-    let mut command = Prepare::new(order, false);
+    let mut command = prepare_for_12_gib();
     node.plan(&mut command).unwrap();
     let steps = node.plan(&mut command).unwrap().steps;
     assert!(
