@@ -49,10 +49,10 @@ pub(crate) const DAYS: List = &[
 
 /// The failures after the loss of a node: with slow page caches, and with fast ones.
 pub(crate) const FAILOVERS: List = &[
-    (GuestKill(FastRise), [3, 5]),
-    (HostKill(Arrival), [0, 0]),    // seed 700405
+    (GuestKill(FastRise), [0, 2]),
+    (HostKill(Arrival), [0, 0]),    // seed 701059
     (HostKill(CachesGrow), [0, 0]), // seed 100042
-    (ShrinksAndGrows, [0, 0]),      // seed 100990
+    (ShrinksAndGrows, [0, 0]),      // seed 100631
 ];
 
 /// The failures on nodes at their stated limit of overcommit: without swap space, and with it.

@@ -18,8 +18,11 @@ const BETWEEN_STARTS: f64 = 1.0;
 const BOOTS: f64 = 5.0;
 /// The MiB a second that its programs and its page cache then take together.
 const GUEST_TAKES: f64 = 400.0;
-/// The seconds from a start until the balloons of the other VMs move, and from a boot until the guest's own does.
+/// The seconds from a start for which memory lacks until the balloons of the other VMs move.
 const REACTS: f64 = 3.0;
+/// The seconds from a boot until the guest's own balloon moves. The agent reclaims nothing from a guest whose need is rising
+/// fast, as it does while the programs load.
+const LOADS: f64 = 15.0;
 /// The MiB that one VM frees in a second, as recorded. All balloons move at once.
 pub const BALLOON_FREES: f64 = 149.0;
 
@@ -117,7 +120,7 @@ impl<'a> Footprint<'a> {
             Boot::Sudden(_) | Boot::MakesRoom => 0.0,
             Boot::Gradual => {
                 let wants = up * GUEST_TAKES;
-                let has = (size - (up - REACTS) * BALLOON_FREES).clamp(least, size);
+                let has = (size - (up - LOADS) * BALLOON_FREES).clamp(least, size);
                 wants.clamp(0.0, has)
             }
         }
@@ -125,8 +128,9 @@ impl<'a> Footprint<'a> {
 
     /// The seconds after its start at which [`Self::taken`] is largest.
     fn turns(self) -> f64 {
-        let meets_balloon =
-            (self.size.as_f64() + REACTS * BALLOON_FREES) / (GUEST_TAKES + BALLOON_FREES);
+        let size = self.size.as_f64();
+        let meets_balloon = (size + LOADS * BALLOON_FREES) / (GUEST_TAKES + BALLOON_FREES);
+        let meets_balloon = meets_balloon.min(size / GUEST_TAKES);
         match self.boot {
             Boot::Gradual => BOOTS + meets_balloon.max(self.least.as_f64() / GUEST_TAKES),
             Boot::Sudden(_) | Boot::MakesRoom => 0.0,
@@ -197,21 +201,30 @@ fn lack_during_boots(
     // On an overcommitted node, some memory has been reclaimed already.
     let left = size.min(capacity).saturating_sub(least).as_f64()
         / size.saturating_sub(least).as_f64().max(1.0);
-    let freed = |second: f64| {
-        let by_one = (second - REACTS).max(0.0) * BALLOON_FREES;
-        let gives = |footprint: &Footprint<'_>| {
-            by_one.min(footprint.size.saturating_sub(footprint.least).as_f64() * left)
-        };
-        residents.iter().map(gives).sum::<f64>()
-    };
     let starts = || {
         arrivals
             .iter()
             .zip((0..).map(|place: u32| f64::from(place) * BETWEEN_STARTS))
     };
+    // The agent does not know that more guests will come, so it reclaims nothing while those that have started fit.
+    let mut started = 0.0;
+    let first_to_lack = starts().find(|(it, _)| {
+        started += it.most().as_f64();
+        started > free
+    });
+    let balloons_move = first_to_lack.map_or(0.0, |(_, at)| at) + REACTS;
+    let freed = |second: f64| {
+        let by_one = (second - balloons_move).max(0.0) * BALLOON_FREES;
+        let gives = |footprint: &Footprint<'_>| {
+            by_one.min(footprint.size.saturating_sub(footprint.least).as_f64() * left)
+        };
+        residents.iter().map(gives).sum::<f64>()
+    };
     let taken = |second: f64| -> f64 { starts().map(|(it, at)| it.taken(second - at)).sum() };
     // The deficit peaks when an arrival slows down, or when the first balloon moves.
-    let seconds = starts().map(|(it, at)| at + it.turns()).chain([REACTS]);
+    let seconds = starts()
+        .map(|(it, at)| at + it.turns())
+        .chain([balloons_move]);
     let leads = seconds.map(|second| taken(second) - free - freed(second));
     Mib::from_f64(leads.fold(0.0, f64::max))
 }

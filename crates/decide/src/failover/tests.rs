@@ -4,6 +4,7 @@ use vm_autoscale_fixture as fixture;
 use vm_autoscale_model::failover::{AgentGap, Boot, FailoverRisk, HaRules, NodeSize, Usage};
 use vm_autoscale_model::{Mode, NodeName, PolicyKind, Settings, VmSettings, VmView};
 
+use super::fit::fit;
 use super::*;
 use crate::Learned;
 use FailoverAnswer::{No, WithBallooning, Yes};
@@ -177,6 +178,8 @@ fn the_cache_of_a_large_vm_fills_before_its_balloon_is_down() {
     facts.guests[1].managed = false;
     assert_eq!(first(&facts).obstacle, Some(FailoverObstacle::TooFast));
     facts.guests[0].next_size = Mib::gib(12);
+    assert_eq!(first(&facts).obstacle, Some(FailoverObstacle::TooFast));
+    facts.guests[0].next_size = Mib::gib(11);
     assert_eq!(first(&facts).answer, WithBallooning);
 }
 
@@ -231,6 +234,25 @@ fn one_balloon_is_too_slow_for_many_boots() {
     };
     assert_eq!(first(&facts(2)).answer, WithBallooning);
     assert_eq!(first(&facts(12)).obstacle, Some(FailoverObstacle::TooFast));
+}
+
+#[test]
+fn no_balloon_moves_while_the_guests_that_have_started_still_fit() {
+    let (mut linux, mut windows) = (guest(201, 8), guest(101, 4));
+    (linux.managed, windows.boot) = (true, Boot::Sudden(windows.size));
+    let residents = [Footprint::resident(&linux, true); 4];
+    let arrivals = [Footprint::arrival(&windows, true); 8];
+    let all: Mib = residents.iter().chain(&arrivals).map(|it| it.size).sum();
+    let fit = fit(all.saturating_sub(Mib(1000)), &residents, &arrivals);
+    assert_eq!((fit.lacks, fit.is_too_fast), (Mib(1000), true));
+}
+
+#[test]
+fn the_balloon_of_an_arrival_waits_for_its_programs() {
+    let mut linux = guest(101, 8);
+    linux.managed = true;
+    let answer = |gib| fit(Mib::gib(gib), &[], &[Footprint::arrival(&linux, true)]).answer;
+    assert_eq!([7, 8, 9].map(answer), [No, WithBallooning, Yes]);
 }
 
 #[test]
