@@ -22,6 +22,10 @@ const KEEPS_PACE: f64 = 150.0;
 /// balloon moves. A faster rise outruns the balloon, so the agent reacts to it at once.
 const AHEAD: f64 = 6.0;
 const AHEAD_OF_FAST_RISE: f64 = 60.0;
+/// A step of the need below this is a rise only as far as the step before it was one. Linux counts the first page cache, up
+/// to its low watermark, as not available (mm/show_mem.c: si_mem_available), which was a step of 48 MiB in a guest of 2 GiB.
+/// The margin of free memory covers the wait for the next reading.
+const SMALL_STEP: Mib = Mib(100);
 
 /// The recent sizes of one guest's memory.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -42,8 +46,10 @@ pub(super) struct MemoryTrace {
     checked: Option<(Moment, Duration, Option<Mib>)>,
     /// Whether the agent has set a balloon that pvestatd can still move.
     overrides_pvestatd: bool,
-    /// The last need with its time, and its rise in MiB a second.
+    /// The last need with its time, and the speed of its last step in MiB a second.
     need: Option<(Size, Moment, Size)>,
+    /// The part of that speed which counts as a rise.
+    rise: Size,
     /// The time of the need before the last one.
     read_before: Option<Moment>,
     /// The last time at which the size was seen to have risen.
@@ -129,26 +135,27 @@ impl MemoryTrace {
 
     /// Adds the `need` that the guest had at the time `read`.
     pub(super) fn record_need(&mut self, need: Size, read: Moment) {
-        let rise = match self.need {
-            Some((_, at, _)) if at == read => return,
-            Some((before, at, _)) => (need - before) / read.since(at).as_secs_f64().max(1.0),
-            None => Size::ZERO,
+        if self.need.is_some_and(|(_, at, _)| at == read) {
+            return;
+        }
+        let (before, at, speed_before) = self.need.unwrap_or((need, read, Size::ZERO));
+        let step = (need - before).max(Size::ZERO);
+        let speed = step / read.since(at).as_secs_f64().max(1.0);
+        self.rise = match step < SMALL_STEP.into() {
+            true => speed.min(speed_before),
+            false => speed,
         };
         self.read_before = self.need.map(|(_, at, _)| at);
-        self.need = Some((need, read, rise.max(Size::ZERO)));
+        self.need = Some((need, read, speed));
     }
 
     /// The rise of the need in MiB a second, and the memory that the guest must have in advance for it.
     pub(super) fn rise(&self) -> (Size, Size) {
-        let rise = self.need.map_or(Size::ZERO, |(.., rise)| rise);
-        (
-            rise,
-            rise * if rise.0 > KEEPS_PACE {
-                AHEAD_OF_FAST_RISE
-            } else {
-                AHEAD
-            },
-        )
+        let seconds = match self.rise.0 > KEEPS_PACE {
+            true => AHEAD_OF_FAST_RISE,
+            false => AHEAD,
+        };
+        (self.rise, self.rise * seconds)
     }
 
     /// Stores a change of the agent.
@@ -243,4 +250,32 @@ fn size_at_start(vm: &VmView) -> Mib {
     balloon
         .filter(|size| *size > Mib::ZERO)
         .unwrap_or(vm.memory.configured)
+}
+
+#[cfg(test)]
+mod tests {
+    use vm_autoscale_fixture::NOW;
+
+    use super::*;
+
+    /// The rise after each of these needs, which are a second apart.
+    fn rises<const N: usize>(needs: [u64; N]) -> [f64; N] {
+        let (mut trace, mut now) = (MemoryTrace::default(), NOW);
+        needs.map(|need| {
+            now = now + Duration::from_secs(1);
+            trace.record_need(Mib(need).into(), now);
+            trace.rise().0.0
+        })
+    }
+
+    #[test]
+    fn the_step_of_a_filling_page_cache_is_no_rise() {
+        assert_eq!(rises([200, 200, 248, 248]), [0.0; 4]);
+    }
+
+    #[test]
+    fn a_slow_rise_counts_from_its_second_step_and_a_fast_one_at_once() {
+        assert_eq!(rises([200, 248, 296, 296]), [0.0, 0.0, 48.0, 0.0]);
+        assert_eq!(rises([200, 300, 700]), [0.0, 100.0, 400.0]);
+    }
 }

@@ -17,7 +17,7 @@ pub(crate) const DAYS: List = &[
     (HostKill(StartAfterMakeRoom), [0, 1]),
     (HostKill(WindowsBoots), [0, 23]),
     (HostKill(NodeBoots), [0, 8]),
-    (HostKill(Arrival), [0, 17]),
+    (HostKill(Arrival), [0, 18]),
     (HostKill(ProgramRises), [0, 2]),
     (HostKill(CachesGrow), [0, 6]),
     (GuestKill(AboveConfiguredSize), [91, 91]),
@@ -26,11 +26,11 @@ pub(crate) const DAYS: List = &[
     (GuestKill(Paused), [2, 14]),
     (GuestKill(PendingSmallerMemory), [0, 3]),
     (GuestKill(GrownNeighbour), [0, 8]),
-    (GuestKill(NodeAtReserve), [0, 78]),
-    (GuestKill(FastRise), [1, 117]),
+    (GuestKill(NodeAtReserve), [0, 72]),
+    (GuestKill(FastRise), [1, 121]),
     (LossOnlyWithAgent, [2, 0]),
     (WorseDay, [1, 0]),
-    (ShrinksAndGrows, [1, 23]),
+    (ShrinksAndGrows, [1, 26]),
     (GuestKill(SlowRiseInTrouble), [0, 1]),
     (KeepsDeflatedMemory, [1, 0]),
     (HostKill(NothingManaged), [0, 0]), // seed 100004
@@ -76,7 +76,7 @@ pub(crate) const AT_THE_LIMIT: List = &[
     (HostKill(NodeBoots), [0, 0]),       // seed 100545
     (HostKill(Arrival), [0, 0]),         // seed 100467
     (HostKill(ProgramRises), [0, 0]),    // seed 100899
-    (HostKill(CachesGrow), [0, 0]),      // seed 100566
+    (HostKill(CachesGrow), [0, 0]),      // no known seed; the cause is that of DAYS
     (GuestKill(ModerateRise), [0, 0]),   // seed 100053
     (GuestKill(SlowRise), [0, 0]),       // seed 100366
     (OwnShrink, [0, 0]),                 // seed 100069
