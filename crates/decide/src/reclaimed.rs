@@ -13,6 +13,7 @@ use vm_autoscale_model::{
 
 use super::gates;
 use super::learned::Learned;
+use super::memory_trace::MemoryTrace;
 use super::methods::{UsableMethod, usable_method};
 use super::node_memory::{auto_ballooning_minimum, is_set_by_agent};
 use super::proposal::Proposal;
@@ -58,8 +59,7 @@ pub(super) fn check_return(
     let trace = &learned.state(vm.id, Resource::Memory).trace;
     let (_, ahead) = trace.rise();
     // A pause must not cause an OOM kill in a guest whose memory the agent has reclaimed.
-    let is_pressed = vm.memory.need.value().is_some_and(gates::is_under_pressure);
-    let runs_out = is_pressed || needs_more(vm, method, method.position - ahead, 1.0);
+    let runs_out = is_running_out(vm, method, trace);
     if !(runs_out && is_set_by_agent(vm)) {
         check_pause(snapshot)?;
     }
@@ -107,6 +107,13 @@ fn check_pause(snapshot: &Snapshot) -> Result<(), Reason> {
 fn check_migration(vm: &VmView) -> Result<(), Reason> {
     let lock = vm.lock.clone().filter(|lock| lock == "migrate");
     lock.map_or(Ok(()), |lock| Err(Reason::Locked { lock }))
+}
+
+/// Whether the guest is under memory pressure, or its need is about to reach its margin.
+fn is_running_out(vm: &VmView, method: &UsableMethod, trace: &MemoryTrace) -> bool {
+    let (_, ahead) = trace.rise();
+    vm.memory.need.value().is_some_and(gates::is_under_pressure)
+        || needs_more(vm, method, method.position - ahead, 1.0)
 }
 
 /// Whether the guest would have less than this `fraction` of its margin free with `method` at `position`.
@@ -173,7 +180,8 @@ pub(super) fn reclaimed(
                 true => trace.rested(now) >= RECORDED_AFTER,
                 false => trace.rested(now) >= UNKNOWN_RECORDED_AFTER && is_unedited,
             };
-            file_update(vm, &method, configured, proposal).filter(|_| is_settled && own.is_empty())
+            file_update(vm, &method, configured, proposal, trace)
+                .filter(|_| is_settled && own.is_empty())
         };
         let can_write = |_: &FileUpdate| {
             vm.running_changes.is_empty() && gates::blocked(vm, snapshot).is_none()
@@ -192,6 +200,7 @@ fn file_update(
     method: &UsableMethod,
     configured: Size,
     proposal: &Proposal,
+    trace: &MemoryTrace,
 ) -> Option<FileUpdate> {
     let (memory, options, size) = (&vm.memory, &vm.configured_options, method.position.to_mib());
     let (is_within, present) = (
@@ -199,10 +208,9 @@ fn file_update(
         FileUpdate::Size(method.method, size),
     );
     if vm.kind() == GuestKind::Lxc {
-        // `pct set` makes the size the hard limit for a moment, at which the kernel can kill a throttled program.
-        let is_throttled = method.allocation < configured
-            && memory.need.value().is_some_and(gates::is_under_pressure);
-        return (is_within && memory.configured < size && !is_throttled).then_some(present);
+        // `pct set` makes the size the hard limit for a moment, so the kernel can kill a program that has reached it by then.
+        let is_at_risk = method.allocation < configured && is_running_out(vm, method, trace);
+        return (is_within && memory.configured < size && !is_at_risk).then_some(present);
     }
     // A guest has all its memory until its balloon driver runs, which also sends the statistics.
     let in_file = memory

@@ -307,23 +307,34 @@ fn a_reboot_and_a_scale_up_by_the_agent_are_no_deflation() {
     assert_eq!(deflations(&mut harness, &[(6400, 6300)]), 1);
 }
 
+/// Whether the agent writes the size of a reduced container to its file, when the container has the last of these `needs`. It has
+/// had 1 GiB for a minute, and the node cannot return more.
+fn updates_file_of_container(needs: &[u64], pressure: bool) -> bool {
+    let mut container = super::starts::container(None);
+    container.configured_options.kind = vm_autoscale_model::GuestKind::Lxc;
+    container.memory.configured = Mib(512);
+    container.memory.ceiling = Reading::known(Mib(1024), NOW, Source::Cgroup);
+    let mut harness = Harness::with_vms([container]);
+    harness.snapshot.host.memory_available = Reading::known(Mib(1024), NOW, Source::Proc);
+    let mut updates = false;
+    for need in [needs[0]; 60].iter().chain(needs) {
+        wait(&mut harness, 1);
+        let need = memory_need(*need).value().cloned().unwrap();
+        let need = MemoryNeed { pressure, ..need };
+        harness.vm(101).memory.need = Reading::known(need, harness.snapshot.at, Source::Cgroup);
+        updates = !harness.tick().reclaimed.file_updates.is_empty();
+    }
+    updates
+}
+
 #[test]
 fn the_file_of_a_reduced_container_is_not_written_while_it_is_throttled() {
-    let writes = |pressure| {
-        let mut container = super::starts::container(None);
-        container.configured_options.kind = vm_autoscale_model::GuestKind::Lxc;
-        container.memory.configured = Mib(512);
-        container.memory.ceiling = Reading::known(Mib(1024), NOW, Source::Cgroup);
-        container.memory.need = memory_need(700).map(|mut need| {
-            need.pressure = pressure;
-            need
-        });
-        let mut harness = Harness::with_vms([container]);
-        harness.snapshot.host.memory_available = Reading::known(Mib(1024), NOW, Source::Proc);
-        (0..5).any(|_| {
-            wait(&mut harness, 10);
-            !harness.tick().reclaimed.file_updates.is_empty()
-        })
-    };
-    assert_eq!([false, true].map(writes), [true, false]);
+    assert!(updates_file_of_container(&[700], false));
+    assert!(!updates_file_of_container(&[700], true));
+}
+
+#[test]
+fn the_file_of_a_reduced_container_is_not_written_while_its_need_nears_the_size() {
+    assert!(!updates_file_of_container(&[510, 605, 700], false));
+    assert!(updates_file_of_container(&[510, 605, 700, 700], false));
 }
