@@ -18,7 +18,7 @@ pub struct MemoryAccount {
     pub vms: BTreeMap<VmId, Mib>,
     /// The targets of the balloons that are still taking memory from their VMs. QEMU does not report them.
     pub shrinking: BTreeMap<VmId, Mib>,
-    /// The memory of the VMs that have only just stopped. It counts as free, but they may be in a power cycle.
+    /// The memory of the VMs that have only just stopped. It is a part of `free`, but they may be in a power cycle.
     pub just_stopped: Mib,
 }
 
@@ -36,17 +36,16 @@ impl MemoryAccount {
     /// The memory that the node lacks if `vm` keeps `size` from now on. A VM that does not run takes none.
     ///
     /// This also checks a VM that is counted with that size already. It has all its memory while it boots, but only until
-    /// its balloon driver runs.
+    /// its balloon driver runs. The VMs that have only just stopped count as running, because a raise cannot be taken back
+    /// in time for their start.
     pub fn lacks_for(&self, vm: VmId, size: Mib) -> Option<Mib> {
-        self.lacks(size.saturating_sub(*self.vms.get(&vm)?))
+        self.lacks(size.saturating_sub(*self.vms.get(&vm)?) + self.just_stopped)
     }
 
-    /// The account after the VMs that have only just stopped have started again.
+    /// The account if the VMs that have only just stopped stay off.
     #[must_use]
-    pub fn after_restarts(&self) -> Self {
+    pub fn without_restarts(&self) -> Self {
         Self {
-            free: self.free - self.just_stopped.into(),
-            unoccupied: self.unoccupied - self.just_stopped.into(),
             just_stopped: Mib::ZERO,
             ..self.clone()
         }

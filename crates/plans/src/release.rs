@@ -107,9 +107,10 @@ impl Release {
             let account = inputs.memory()?.as_ref().map_err(|why| {
                 format!("it is unknown whether the node has the memory for the VM's configured {size} ({why}); --force does not check that")
             })?;
+            // A refused release tells the admin to stop VMs, so the admin's next attempt can have their memory at once.
             let lacks = match self.is_retry {
-                true => account.after_restarts().lacks_for(vm, size),
-                false => account.lacks_for(vm, size),
+                true => account.lacks_for(vm, size),
+                false => account.without_restarts().lacks_for(vm, size),
             };
             if let Some(lacks) = lacks {
                 return Err(Refusal::LacksMemory(lacks));

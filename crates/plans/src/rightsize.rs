@@ -256,7 +256,11 @@ fn lack_of_memory<F>(
                 }
                 None => account.lacks(more),
             };
-            lacks.map(|lacks| format!("the node lacks {lacks} for {to}"))
+            let restarts = match live_memory(change).is_some() && account.just_stopped > Mib::ZERO {
+                true => " if a VM that has just stopped starts again; try again in a minute",
+                false => "",
+            };
+            lacks.map(|lacks| format!("the node lacks {lacks} for {to}{restarts}"))
         }
         Err(why) => Some(format!(
             "it is unknown whether the node has the memory for {to} ({why})"

@@ -215,7 +215,7 @@ fn a_release_gives_only_the_memory_that_the_account_has() {
 }
 
 #[test]
-fn only_an_admin_gives_away_the_memory_of_a_vm_that_has_just_stopped() {
+fn only_an_admins_release_gets_the_memory_of_a_vm_that_has_just_stopped() {
     let mut node = Node::reduced(PLAIN).free(6144.0);
     node.account().just_stopped = Mib(4096);
     assert_eq!(node.release(false), Ok(Some(Mib(8192))));
@@ -310,6 +310,16 @@ fn rightsize_raises_a_running_vm_only_into_free_memory_and_its_preview_agrees() 
         assert!(set.memory.is_some_and(|change| !change.pending), "{set:?}");
         assert_eq!(commits, (!is_preview).then_some(Mib::gib(10)));
     }
+}
+
+#[test]
+fn rightsize_leaves_the_memory_of_a_vm_that_has_just_stopped() {
+    let mut node = Node::with(PREPARED).free(8192.0);
+    node.account().just_stopped = Mib(4096);
+    let (set, commits) = node.rightsize(to_gib(10), false);
+    let why = "the node lacks 4 GiB for 10 GiB if a VM that has just stopped starts again";
+    assert!(set.left_out[0].why.starts_with(why), "{set:?}");
+    assert_eq!((set.memory, commits), (None, None));
 }
 
 #[test]

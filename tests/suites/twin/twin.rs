@@ -313,6 +313,13 @@ fn a_repair_of_shares_takes_back_what_auto_ballooning_gave() {
     assert!(first_of(&findings, Kind::CommandOvercommits).is_none());
 }
 
+/// On this day, `rightsize` raises a running VM while a neighbour is in a power cycle.
+#[test]
+fn a_raise_leaves_the_memory_of_a_restarting_vm() {
+    let findings = run(&generate::day(910_050)).with_agent;
+    assert!(first_of(&findings, Kind::CommandOvercommits).is_none());
+}
+
 #[test]
 fn skipping_the_time_at_rest_changes_no_finding() {
     for day in seeds().take(2).map(generate::day) {

@@ -1,5 +1,7 @@
 //! Tests of a new configured size and of `manage` with `prepare`, through the routes that the page uses.
 
+use std::time::{Duration, Instant};
+
 use serde_json::{Value, json};
 
 use super::access::{ALICE, send};
@@ -7,7 +9,7 @@ use super::http::ask;
 use super::{decided, last_command};
 use crate::hand::decides;
 use crate::support::container::Ct;
-use crate::support::{Node, Vm, eventually};
+use crate::support::{Node, Vm, eventually, pause};
 
 const VM: &str = "guests/qemu/101/rightsize";
 const CT: &str = "guests/lxc/200/rightsize";
@@ -125,7 +127,16 @@ fn a_running_vm_gets_no_memory_that_another_vm_has_not_touched_yet() {
     }
     assert_eq!(node.conf(101), before);
 
+    // The other VM could be restarting.
+    let stopped = Instant::now();
     node.qm(["stop", "102"]).succeeded();
+    eventually("the memory is free", || {
+        // Each request causes a decision.
+        pause(Duration::from_secs(1));
+        let preview = done(&node, "POST", VM, json!({"memory": 10240, "dry_run": true}));
+        preview["memory"].is_object()
+    });
+    assert!(stopped.elapsed() >= Duration::from_secs(30));
     let answer = done(&node, "POST", VM, json!({"memory": 10240}));
     assert_eq!(answer["memory"], change(2048, 10240, false), "{answer}");
 }
