@@ -41,6 +41,8 @@ pub struct Release {
     pub has_lacked_memory: bool,
     /// Whether the agent, and not an admin, has chosen the time of this attempt. It can fall into another VM's power cycle.
     pub is_retry: bool,
+    /// See [`has_lower_target`].
+    has_lower_target: bool,
     phase: Phase,
     /// The answer.
     pub released: Released,
@@ -78,6 +80,7 @@ impl Release {
             force,
             has_lacked_memory: false,
             is_retry: false,
+            has_lower_target: false,
             phase: Phase::Check,
             released: Released {
                 vmid: vm,
@@ -99,10 +102,11 @@ impl Release {
         if !files.quorate()? {
             return Err(OutcomeCause::NoQuorum.to_string().into());
         }
-        let commits = match released_size(guest) {
-            Some(size) if self.is_reduced(inputs, size)? => Some(size),
-            _ => None,
-        };
+        let mut commits = None;
+        if let Some(size) = released_size(guest) {
+            self.has_lower_target = has_lower_target(inputs, size)?;
+            commits = (self.is_reduced(inputs, size)? || self.has_lower_target).then_some(size);
+        }
         if let Some(size) = commits.filter(|_| !self.force) {
             let account = inputs.memory()?.as_ref().map_err(|why| {
                 format!("it is unknown whether the node has the memory for the VM's configured {size} ({why}); --force does not check that")
@@ -193,9 +197,14 @@ impl Release {
         self.released.warn(warnings);
         let mut plan = Plan::of([Step::Restore(commands)]);
         // No file shows reclaimed memory. A guest that reboots has all its memory, but its balloon still has the old target.
-        let size =
-            released_size(guest).filter(|size| readings.balloon().is_some_and(|has| has <= *size));
-        plan.steps.extend(size.map(Step::RaiseBalloon));
+        if let Some((size, has)) = released_size(guest).zip(readings.balloon()) {
+            // Each step acts only on its side of `size`, and a moving balloon can pass that size in between.
+            let passes = self.has_lower_target && has > size;
+            plan.steps
+                .extend(passes.then_some(Step::LowerBalloon(size)));
+            plan.steps
+                .extend((passes || has <= size).then_some(Step::RaiseBalloon(size)));
+        }
         if guest.baseline.is_some() {
             plan.steps.push(Step::CheckPending(options));
             if readings.runs() {
@@ -281,6 +290,24 @@ pub fn released_size(guest: &OwnedConfig) -> Option<Mib> {
     let balloon = guest.configured.balloon.filter(|size| *size > Mib::ZERO);
     let size = balloon.map_or(memory, |size| size.min(memory));
     (guest.config.kind() == GuestKind::Qemu).then_some(size)
+}
+
+/// Whether a VM still has its released `size`, but the agent has given its balloon a lower target. That happens after a reboot
+/// until the driver reports, and while a prepared VM comes down from its ceiling. Only the account knows the target.
+fn has_lower_target<F>(inputs: &Inputs<'_, F>, size: Mib) -> Result<bool, Refusal> {
+    let (vm, config) = (inputs.guest.vm, &inputs.guest.config);
+    // In these cases, `qm set` or pvestatd replaces the target.
+    if config.memory_given() != size || config.is_auto_ballooned() {
+        return Ok(false);
+    }
+    let readings = inputs.vm()?;
+    let may_move = |has: Mib| has > size + Mib(1) || has >= size && readings.need(config).is_err();
+    if !readings.balloon().is_some_and(may_move) {
+        return Ok(false);
+    }
+    let account = inputs.memory()?.as_ref().ok();
+    let target = account.and_then(|account| account.shrinking.get(&vm));
+    Ok(target.is_some_and(|target| *target + Mib(1) < size))
 }
 
 /// The least size to which a release may move the balloon of `guest`, if that is known.

@@ -228,6 +228,31 @@ fn only_an_admins_release_gets_the_memory_of_a_vm_that_has_just_stopped() {
 }
 
 #[test]
+fn a_release_counts_a_balloon_with_its_target_and_stops_it_at_the_configured_size() {
+    // The guest has 2 GiB, on the way from its ceiling to the agent's target.
+    let node = |free, target| {
+        let config = PREPARED.replace("2048", "1536");
+        let mut node = Node::with(&config).free(free).answering(Mib(12288));
+        node.account().shrinking.insert(vm(), Mib(target));
+        node
+    };
+    let targets = |node: Node| {
+        let mut release = Release::new(vm(), Actor::Root, false);
+        let steps = (0..3).flat_map(|_| node.plan(&mut release).unwrap().steps);
+        Vec::from_iter(steps.filter_map(|step| match step {
+            Step::LowerBalloon(size) | Step::RaiseBalloon(size) => Some(size),
+            _ => None,
+        }))
+    };
+    assert_eq!(targets(node(0.0, 1024)), [Mib(1536); 2]);
+    assert_eq!(targets(node(-100.0, 1536)), []);
+    assert_eq!(
+        node(-100.0, 1024).release(false),
+        Err(Refusal::LacksMemory(Mib(100)))
+    );
+}
+
+#[test]
 fn a_release_asks_only_for_memory_on_which_the_vm_can_rely() {
     // Only the monitor knows whether a VM with an unchanged file is reduced.
     let refusal = Node::with(PLAIN).release(false);

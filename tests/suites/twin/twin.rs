@@ -313,11 +313,13 @@ fn a_repair_of_shares_takes_back_what_auto_ballooning_gave() {
     assert!(first_of(&findings, Kind::CommandOvercommits).is_none());
 }
 
-/// On this day, `rightsize` raises a running VM while a neighbour is in a power cycle.
+/// On the first day, `rightsize` raises a VM while a neighbour is in a power cycle. On the second, a VM is released while it reboots.
 #[test]
-fn a_raise_leaves_the_memory_of_a_restarting_vm() {
-    let findings = run(&generate::day(910_050)).with_agent;
-    assert!(first_of(&findings, Kind::CommandOvercommits).is_none());
+fn a_command_during_a_restart_commits_no_memory_twice() {
+    for seed in [910_050, 916_788_757_844] {
+        let findings = run(&generate::day(seed)).with_agent;
+        assert!(first_of(&findings, Kind::CommandOvercommits).is_none());
+    }
 }
 
 #[test]
