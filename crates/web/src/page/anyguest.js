@@ -3,7 +3,7 @@
 
 import {html} from './preact.js';
 import {Loading} from './controls.js';
-import {RESOURCES, guestOf, keep, useApi, useOverview, useRound} from './data.js';
+import {RESOURCES, guestOf, useApi, useKept, useOverview, useRound} from './data.js';
 import {Back, Guest} from './guest.js';
 import {Failure, place} from './show.js';
 import {Unmanaged} from './unmanaged.js';
@@ -18,7 +18,7 @@ export function AnyGuest({vmid, query, live, session}) {
   const here = useOverview({live, session});
   const stateHere = live.state?.vms.find((vm) => isIt(vm) && vm.node === session.node);
   const needHere = here.guests?.find(isIt);
-  const listed = keep('cluster-overview', session)?.nodes.flatMap(({report}) => report.guests).find(isIt);
+  const listed = useKept('cluster-overview', session)?.nodes.flatMap(({report}) => report.guests).find(isIt);
   const isElsewhere = session.in_cluster && !stateHere && !needHere && Boolean(here.guests || here.problem || (listed && listed.node !== session.node));
 
   const all = useApi('report', isElsewhere ? 'cluster/report' : undefined, useRound(60000));

@@ -47,24 +47,37 @@ const KEPT_FOR = 30000;
 const kept = {};
 
 /**
- * Stores `data` under its schema `name`, and returns it or else the stored one.
+ * Stores `data` under its schema `name`, and returns it.
  * @template {'overview' | 'cluster-overview'} Name
  * @param {Name} name @param {Session} session @param {Schemas[Name]} [data]
  */
-export function keep(name, {user}, data) {
+function keep(name, {user}, data) {
   if (data) kept[name] = {user, at: performance.now(), data};
-  const last = kept[name];
-  return /** @type {Schemas[Name] | undefined} */ (last?.user === user && performance.now() - last.at < KEPT_FOR ? last.data : undefined);
+  return data;
+}
+
+/**
+ * The overview that was stored under `name` when the view opened. It does not expire while the view is open, because
+ * the table would disappear, and its selection with it.
+ * @template {'overview' | 'cluster-overview'} Name
+ * @param {Name} name @param {Session} session
+ */
+export function useKept(name, {user}) {
+  return useMemo(() => {
+    const last = kept[name];
+    return /** @type {Schemas[Name] | undefined} */ (last?.user === user && performance.now() - last.at < KEPT_FOR ? last.data : undefined);
+  }, [name, user]);
 }
 
 /** The overview of this node, and its guests with their latest sizes. @param {View} view */
 export function useOverview({live, session}) {
   const round = useOverviewRound(live, OVERVIEW_EVERY);
   const vms = live.state?.vms;
+  const earlier = useKept('overview', session);
   // A new report takes seconds. Meanwhile the page shows the one that the agent keeps up to date.
-  const stored = useApi('overview', keep('overview', session) || !session.may.has('status') ? undefined : 'overview?report=last');
+  const stored = useApi('overview', earlier || !session.may.has('status') ? undefined : 'overview?report=last', session.user);
   const {data = stored.data, problem} = useApi('overview', live.state && 'overview', round);
-  const overview = keep('overview', session, data);
+  const overview = keep('overview', session, data) ?? earlier;
   const guests = useMemo(() => overview && guestsOf(overview, vms), [overview, vms]);
   return {overview, guests, problem};
 }
@@ -73,7 +86,8 @@ export function useOverview({live, session}) {
 export function useCluster({live, session}) {
   const {data, problem} = useApi('cluster-overview', live.state && 'cluster/overview', useOverviewRound(live, CLUSTER_EVERY));
   const others = useApi('cluster-vms', 'cluster/guests', useRound(ASSESSED_EVERY)).data;
-  const cluster = keep('cluster-overview', session, data);
+  const earlier = useKept('cluster-overview', session);
+  const cluster = keep('cluster-overview', session, data) ?? earlier;
   const statesOn = (/** @type {string} */ node) => (node === session.node ? live.state?.vms : others?.missing.some((one) => one.node === node) ? undefined : others?.vms);
   const nodes = useMemo(
     () => cluster?.nodes.map((overview) => ({overview, guests: guestsOf(overview, statesOn(overview.node))})),

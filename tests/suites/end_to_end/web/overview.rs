@@ -149,6 +149,40 @@ fn a_scale_up_ends_the_verdict_of_an_older_report() {
     assert!(site.node.vm(101).vcpus > 1);
 }
 
+/// Leaves each further request for an overview without a response.
+const NO_MORE_OVERVIEWS: &str = "
+const send = fetch;
+window.fetch = (path, request) => path.includes('/overview') ? new Promise(() => {}) : send(path, request);
+";
+
+#[test]
+#[ignore = "needs chromium-driver"]
+fn the_table_and_its_selection_stay_while_a_new_overview_is_slow() {
+    let site = Site::with(QUICK, &[]);
+    for view in ["#/", "#/cluster"] {
+        let browser = Browser::open(1280, false);
+        browser.before_each_page("window.elapsed = 0; performance.now = () => elapsed");
+        browser.go_as(ROOT, &format!("{}{view}", site.url()));
+        browser.says("102 mail");
+        browser.click("Configuration");
+        eventually("the view is left", || {
+            browser.run(&format!("return {ROWS}.length")) == 0
+        });
+        browser.run(NO_MORE_OVERVIEWS);
+        browser.run(&format!("location.hash = '{view}'"));
+        browser.says("102 mail");
+        browser.run("document.querySelector('thead input').click()");
+        browser.says("5 selected");
+
+        browser.run("elapsed = 60000");
+        // The view is drawn again with each decision.
+        let decided = "return document.querySelector('.pulse').title";
+        let before = browser.run(decided);
+        eventually("the agent decides", || browser.run(decided) != before);
+        assert!(browser.text().contains("5 selected"), "{view}");
+    }
+}
+
 /// Makes 1,000 guests of the first one, and notes the time from their arrival to the first frame with the table.
 const THOUSAND: &str = "
 const send = fetch;
