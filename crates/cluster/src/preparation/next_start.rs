@@ -168,6 +168,7 @@ impl OwnedConfig {
         if found.repairs.is_empty() {
             self.check_start(&record, &as_configured, &mut found);
             self.check_memory(&record, &as_configured, doubts_dimms, &mut found);
+            found.repairs.extend(self.repair_of_pending_undo(files)?);
             found
                 .conflicts
                 .extend(self.ceiling_conflicts(&record, &as_configured));
@@ -323,6 +324,14 @@ impl OwnedConfig {
             let apply_now =
                 |name: &str| !runs || name == "shares" && repairs.contains(&Repair::Shares);
             self.write_values(files, &mut self.record(files)?, &values, apply_now)?;
+        }
+        if repairs.contains(&Repair::Shares) {
+            // During a pending undo, the value must not outlast the power cycle.
+            let repaired = Self::read(files, &self.node, self.vm)?;
+            if let Some(undo @ Repair::Undo(..)) = repaired.repair_of_pending_undo(files)? {
+                let values = Values::from([undo.setting()]);
+                repaired.write_values(files, &mut repaired.record(files)?, &values, |_| !runs)?;
+            }
         }
         Ok(repairs)
     }

@@ -2,9 +2,9 @@
 //!
 //! A running VM gets its earlier values as pending ones, because `qm set` would give it all cores and all memory at once. Until
 //! its power cycle, the agent and a release treat it as prepared. If their commands replace a pending value, a
-//! [`Repair`](super::Repair) writes it again.
+//! [`Repair`] writes it again.
 
-use super::{OwnedConfig, Record, Values, own_pending};
+use super::{OwnedConfig, Record, Repair, Values, own_pending};
 use crate::authorization::Denied;
 use crate::facts::VmFacts;
 use crate::files::{FilesError, SharedFiles};
@@ -55,6 +55,33 @@ impl OwnedConfig {
         };
         record.written.values().all(|entry| !entry.is_overwritten)
             && record.changes.options.keys().all(is_back)
+    }
+
+    /// The repair of a VM that has lost `shares: 0` while it still runs with the ceiling of an undone preparation. It gets the
+    /// option back now, and then its deletion as a pending value.
+    pub(super) fn repair_of_pending_undo(
+        &self,
+        files: &impl SharedFiles,
+    ) -> Result<Option<Repair>, FilesError> {
+        let record = self.record(files)?;
+        let is_from_prepare = |option: SizeOption| {
+            let value = option.text(self.configured.get(option));
+            let prepared = record.changes.options.get(option.name());
+            prepared.map(|prepared| prepared.was_pending(value.as_deref()))
+        };
+        let has_ceiling = record.changes.is_undone
+            && self.config.next().memory < self.config.memory
+            && is_from_prepare(SizeOption::Memory) == Some(true)
+            && is_from_prepare(SizeOption::Balloon) != Some(false)
+            && record.changes.options.contains_key("shares")
+            && self.configured.balloon_minimum().is_some();
+        let is_repaired = self.config.next().shares == Some(0)
+            && (record.written.get("shares")).is_some_and(|it| it.to.as_deref() == Some("0"));
+        Ok(match self.configured.shares {
+            None if has_ceiling => Some(Repair::Shares),
+            Some(0) if has_ceiling && is_repaired => Some(Repair::Undo("shares".to_owned(), None)),
+            _ => None,
+        })
     }
 
     /// The earlier values of the options that still have a value of `prepare`, and the names of all options.

@@ -100,6 +100,34 @@ fn the_agent_repairs_its_values_after_a_playbook_and_after_terraform() {
 }
 
 #[test]
+fn shares_that_is_deleted_during_a_pending_undo_is_set_again_until_the_power_cycle() {
+    let node = prepared([plain(101), plain(102)]);
+    let daemon = started(&node);
+    run(&node, "prepare 101-102 --undo");
+    qm(&node, "set 101 --delete shares");
+    daemon.says("VM 101: shares: 0 was deleted");
+    assert!(node.conf(101).contains("shares: 0\n"));
+    let is_pending = |line: &str| line.starts_with("delete:") && line.contains("shares");
+    assert!(node.conf(101).lines().any(is_pending));
+    assert!(!doctor(&node, 101).contains("shares: 0 was deleted"));
+
+    // A release repairs it too.
+    run(&node, "pause");
+    qm(&node, "set 102 --delete shares");
+    run(&node, "release 101-102");
+    for vm in [101, 102] {
+        assert!(node.conf(vm).contains("shares: 0\n"), "{vm}");
+        power_cycle(&node, vm);
+        let config = node.conf(vm);
+        assert!(
+            !config.contains("shares") && !config.contains("balloon"),
+            "{config}"
+        );
+        assert_eq!(node.vm(vm).balloon_mib, 4096);
+    }
+}
+
+#[test]
 #[ignore = "slow: .ci/run runs it"]
 fn an_edit_that_the_agent_cannot_repair_is_one_problem_with_its_remedy() {
     let node = prepared([101, 102, 103].map(plain));
