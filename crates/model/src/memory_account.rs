@@ -51,6 +51,11 @@ impl MemoryAccount {
         }
     }
 
+    /// Whether `vm` can have `size` only if the VMs that have only just stopped stay off.
+    pub fn depends_on_restarts(&self, vm: VmId, size: Mib) -> bool {
+        self.lacks_for(vm, size).is_some() && self.without_restarts().lacks_for(vm, size).is_none()
+    }
+
     /// Counts `vm` with at least `size`, if it runs.
     pub fn commit(&mut self, vm: VmId, size: Mib) {
         if let Some(counted) = self.vms.get_mut(&vm) {

@@ -9,6 +9,7 @@ use vm_autoscale_pve::advice::{deflation, terraform};
 use vm_autoscale_pve::{Advice, Hotplug, VmConfig, read_notes, set_command};
 
 use crate::repair::repair_steps;
+use crate::rightsize::IF_A_VM_RESTARTS;
 use crate::{FileEdit, GuestCommand, Inputs, Plan, RecordChange, Refusal, Step, StepResult, reach};
 
 /// What the caller asks of `prepare`.
@@ -224,17 +225,22 @@ fn live_balloon<F>(inputs: &Inputs<'_, F>, prepared: &Prepared) -> Result<Option
 /// The reason why the running VM must not get this `size` now.
 fn balloon_obstacle<F>(inputs: &Inputs<'_, F>, size: Mib) -> Result<Option<String>, Refusal> {
     let (vm, has) = (inputs.guest.vm, inputs.guest.config.memory_given());
+    let reboot = format!("; run `qm reboot {vm}` first");
     let why = match size < has {
-        true => Some(format!("the agent has given it {has}")),
+        true => Some(format!("the agent has given it {has}{reboot}")),
         false => match inputs.memory()? {
             Ok(account) => {
-                (account.lacks_for(vm, size)).map(|lacks| format!("the node lacks {lacks}"))
+                let remedy = match account.depends_on_restarts(vm, size) {
+                    true => IF_A_VM_RESTARTS,
+                    false => &reboot,
+                };
+                (account.lacks_for(vm, size)).map(|lacks| format!("the node lacks {lacks}{remedy}"))
             }
-            Err(why) => Some(format!("the node's memory is unknown ({why})")),
+            Err(why) => Some(format!("the node's memory is unknown ({why}){reboot}")),
         },
     };
     Ok(why.map(|why| {
-        format!("VM {vm} cannot be prepared now: that would set its balloon to {size} at once, and {why}; run `qm reboot {vm}` first")
+        format!("VM {vm} cannot be prepared now: that would set its balloon to {size} at once, and {why}")
     }))
 }
 

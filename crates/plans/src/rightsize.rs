@@ -24,6 +24,10 @@ const MOST_NEEDED: f64 = 0.9;
 const LOWER_LIMIT: &str = "a lower limit frees no memory on the node; it can make a rare job run out of memory, slow down a database, or leave Java and \
     Node.js too small a heap";
 
+/// The end of a refusal that can be over when the VMs that have just stopped stay off.
+pub(crate) const IF_A_VM_RESTARTS: &str =
+    " if a VM that has just stopped starts again; try again in a minute";
+
 /// The plans for one resource, in their order.
 #[derive(Debug, Clone, Copy)]
 enum Phase {
@@ -256,8 +260,9 @@ fn lack_of_memory<F>(
                 }
                 None => account.lacks(more),
             };
-            let restarts = match live_memory(change).is_some() && account.just_stopped > Mib::ZERO {
-                true => " if a VM that has just stopped starts again; try again in a minute",
+            let may_fit_soon = |size| account.depends_on_restarts(inputs.guest.vm, size);
+            let restarts = match live_memory(change).is_some_and(may_fit_soon) {
+                true => IF_A_VM_RESTARTS,
                 false => "",
             };
             lacks.map(|lacks| format!("the node lacks {lacks} for {to}{restarts}"))

@@ -345,6 +345,12 @@ fn rightsize_leaves_the_memory_of_a_vm_that_has_just_stopped() {
     let why = "the node lacks 4 GiB for 10 GiB if a VM that has just stopped starts again";
     assert!(set.left_out[0].why.starts_with(why), "{set:?}");
     assert_eq!((set.memory, commits), (None, None));
+
+    // Waiting does not help a size that lacks more than that VM's memory.
+    let mut node = Node::with(PREPARED).free(7168.0);
+    node.account().just_stopped = Mib(4096);
+    let (set, _) = node.rightsize(to_gib(10), false);
+    assert_eq!(set.left_out[0].why, "the node lacks 5 GiB for 10 GiB");
 }
 
 #[test]
@@ -395,7 +401,7 @@ fn prepare_records_its_intent_first_and_its_preview_has_the_same_settings() {
 
 #[test]
 fn prepare_after_a_pending_undo_moves_the_agents_balloon_only_into_free_memory() {
-    let commits = |free| {
+    let commits = |free, just_stopped| {
         let prepared = Node::reduced(&PREPARED.replace("2048", "8192"));
         let mut lines = ConfigLines::new(&prepared.guest().text);
         for (name, value) in [
@@ -407,17 +413,24 @@ fn prepare_after_a_pending_undo_moves_the_agents_balloon_only_into_free_memory()
         }
         let path = config_path(&node(), vm());
         prepared.files.put(&path, Some(&lines.text()));
-        let node = prepared.free(free).answering(Mib(12288));
+        let mut node = prepared.free(free).answering(Mib(12288));
+        node.account().just_stopped = Mib(just_stopped);
         let mut command = prepare_for_12_gib();
         node.plan(&mut command).unwrap();
         node.plan(&mut command).map(|plan| plan.commits)
     };
-    let refused = commits(1024.0);
-    assert!(
-        matches!(&refused, Err(Refusal::Conflict(why)) if why.contains("the node lacks")),
-        "{refused:?}"
-    );
-    assert!(commits(8192.0).unwrap() >= Some(Mib(8192)));
+    for (free, just_stopped, remedy) in [
+        (1024.0, 0, "run `qm reboot 101` first"),
+        (1024.0, 512, "run `qm reboot 101` first"),
+        (8192.0, 4096, "try again in a minute"),
+    ] {
+        let refused = commits(free, just_stopped);
+        assert!(
+            matches!(&refused, Err(Refusal::Conflict(why)) if why.contains("the node lacks") && why.ends_with(remedy)),
+            "{refused:?}"
+        );
+    }
+    assert!(commits(8192.0, 0).unwrap() >= Some(Mib(8192)));
 }
 
 #[test]
