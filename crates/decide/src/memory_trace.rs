@@ -42,6 +42,9 @@ pub(super) struct MemoryTrace {
     has_deflated: bool,
     /// The target that the balloon is believed to have.
     target: Option<Mib>,
+    /// The last time at which the balloon may have had a target from pvestatd, or from the agent before its restart. A rise that
+    /// follows soon extends this time, and a later one ends it.
+    foreign_target: Option<Moment>,
     /// The last tick, with the uptime of the guest and the `balloon` of its file.
     checked: Option<(Moment, Duration, Option<Mib>)>,
     /// Whether the agent has set a balloon that pvestatd can still move.
@@ -64,6 +67,9 @@ impl MemoryTrace {
         let (balloon, uptime) = (&vm.memory.balloon, vm.uptime.get().unwrap_or_default());
         let checked = self.checked.replace((now, uptime, balloon.configured));
         self.overrides_pvestatd &= balloon.is_automatic();
+        if balloon.is_automatic() || checked.is_none() {
+            self.foreign_target = Some(now);
+        }
         if checked.is_some_and(|(.., in_file)| in_file != balloon.configured)
             && !balloon.is_automatic()
         {
@@ -80,6 +86,8 @@ impl MemoryTrace {
             (self.fell, self.raised_to, *target) = (Some(now), None, size.min(*target));
         } else if size > before {
             self.rose = Some(now);
+            let is_recent = |at: &Moment| now.since(*at) < AT_REST * 2;
+            self.foreign_target = self.foreign_target.filter(is_recent).and(Some(now));
             if balloon.is_automatic() {
                 *target = size.max(*target);
             }
@@ -167,7 +175,7 @@ impl MemoryTrace {
             .change
             .grows()
             .then(|| self.raised_to.map_or(to, |it| it.max(to)));
-        self.target = self.raised_to.or(Some(to));
+        (self.target, self.foreign_target) = (self.raised_to.or(Some(to)), None);
         self.overrides_pvestatd = done.change.method.moves_balloon();
         // The next size is compared with the result of the change.
         if let Some(Amount::Memory(size)) = done.now.get() {
@@ -189,9 +197,11 @@ impl MemoryTrace {
     }
 
     /// Returns whether `usage` is the first to show that the guest has left its target because it was out of memory: it
-    /// still needs more than the target, or it was full and keeps the memory.
+    /// still needs more than the target, or it was full and keeps the memory. Page cache also fills a guest, so that alone
+    /// proves nothing if another program may have raised the target.
     pub(super) fn confirm_deflation(&mut self, usage: &Usage, now: Moment) -> bool {
-        let was_full = usage.was_full && self.rested(now) >= AT_REST;
+        let was_full =
+            usage.was_full && self.rested(now) >= AT_REST && self.foreign_target.is_none();
         let is_shown = (self.left_target).is_some_and(|target| usage.least > target || was_full);
         let is_new = is_shown && !self.has_deflated;
         self.has_deflated |= is_shown;

@@ -307,6 +307,24 @@ fn a_reboot_and_a_scale_up_by_the_agent_are_no_deflation() {
     assert_eq!(deflations(&mut harness, &[(6400, 6300)]), 1);
 }
 
+#[test]
+fn a_rise_that_another_program_may_have_started_is_no_deflation_of_a_guest_full_of_page_cache() {
+    let counts_as_deflated = |at_rest: usize, is_auto_ballooned: bool| {
+        let mut harness = reclaimed(700);
+        harness.vm(101).memory.peak = Some(Mib(4196));
+        harness.vm(101).memory.balloon.shares = (!is_auto_ballooned).then_some(0);
+        assert_eq!(deflations(&mut harness, &vec![(4096, 700); at_rest]), 0);
+        harness.vm(101).memory.balloon.shares = Some(0);
+        deflations(&mut harness, &[(4196, 700); 8]) > 0
+    };
+    assert!(counts_as_deflated(20, false));
+    assert!(!counts_as_deflated(1, false), "the agent has just started");
+    assert!(
+        !counts_as_deflated(20, true),
+        "shares: 0 has just been repaired"
+    );
+}
+
 /// Whether the agent writes the size of a reduced container to its file, when the container has the last of these `needs`. It has
 /// had 1 GiB for a minute, and the node cannot return more.
 fn updates_file_of_container(needs: &[u64], pressure: bool) -> bool {
