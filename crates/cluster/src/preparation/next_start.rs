@@ -326,11 +326,17 @@ impl OwnedConfig {
             self.write_values(files, &mut self.record(files)?, &values, apply_now)?;
         }
         if repairs.contains(&Repair::Shares) {
-            // During a pending undo, the value must not outlast the power cycle.
+            // During a pending undo, `shares: 0` must end together with the ceiling. Its deletion is therefore pending
+            // also in a stopped VM, which would otherwise need the same repair again.
             let repaired = Self::read(files, &self.node, self.vm)?;
             if let Some(undo @ Repair::Undo(..)) = repaired.repair_of_pending_undo(files)? {
+                // With this mark, the next repair completes a write that is interrupted.
+                let mut record = repaired.record(files)?;
+                (record.written.entry("shares".to_owned()))
+                    .and_modify(|entry| (entry.to, entry.is_overwritten) = (None, true));
+                record.write(files, self.vm)?;
                 let values = Values::from([undo.setting()]);
-                repaired.write_values(files, &mut repaired.record(files)?, &values, |_| !runs)?;
+                repaired.write_values(files, &mut record, &values, |_| false)?;
             }
         }
         Ok(repairs)

@@ -453,6 +453,29 @@ fn after_a_rollback_the_undo_of_prepare_keeps_the_size_of_the_snapshot() {
 }
 
 #[test]
+fn a_repair_of_shares_during_a_pending_undo_ends_also_after_a_kill_and_in_a_stopped_vm() {
+    use Event::{PowerCycle, Prepare, UndoPrepare};
+    // A VM keeps its pending values while it is off after a reset of the node.
+    for runs in [true, false] {
+        for writes in 0..10 {
+            let files = Files::after(PLAIN, &[Prepare, PowerCycle, UndoPrepare]);
+            files.edit(|lines| lines.set_now("shares", None));
+            files.writes_left.set(writes);
+            files.guest().repair(&files, runs, false).ok();
+            files.writes_left.set(usize::MAX);
+            for _ in 0..2 {
+                files.guest().repair(&files, runs, false).unwrap();
+            }
+            let guest = files.guest();
+            let left = guest.next_start(&files, false).unwrap().repairs;
+            assert_eq!(left, [], "runs: {runs}, killed after {writes} writes");
+            let shares = (guest.config.shares, guest.config.next().shares);
+            assert_eq!(shares, (Some(0), None), "{runs} {writes}");
+        }
+    }
+}
+
+#[test]
 fn the_undo_brings_back_the_last_size_that_the_guest_had() {
     use Event::{PowerCycle, Rightsize, UndoRightsize};
     let memory = |events: &[Event]| Files::after(PLAIN, events).as_configured().memory;
