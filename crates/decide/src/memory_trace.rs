@@ -42,8 +42,9 @@ pub(super) struct MemoryTrace {
     has_deflated: bool,
     /// The target that the balloon is believed to have.
     target: Option<Mib>,
-    /// The last time at which the balloon may have had a target from pvestatd, or from the agent before its restart. A rise that
-    /// follows soon extends this time, and a later one ends it.
+    /// The last time at which the balloon may have had a target that this trace does not know: pvestatd has set it, or it is
+    /// older than the trace. If the size rises within ten seconds, the time moves to that rise. A later rise, or a change by
+    /// the agent, clears it.
     foreign_target: Option<Moment>,
     /// The last tick, with the uptime of the guest and the `balloon` of its file.
     checked: Option<(Moment, Duration, Option<Mib>)>,

@@ -24,7 +24,7 @@ const MOST_NEEDED: f64 = 0.9;
 const LOWER_LIMIT: &str = "a lower limit frees no memory on the node; it can make a rare job run out of memory, slow down a database, or leave Java and \
     Node.js too small a heap";
 
-/// The end of a refusal that can be over when the VMs that have just stopped stay off.
+/// The last words of a refusal if the memory would be enough without the VMs that have just stopped.
 pub(crate) const IF_A_VM_RESTARTS: &str =
     " if a VM that has just stopped starts again; try again in a minute";
 

@@ -57,8 +57,8 @@ impl OwnedConfig {
             && record.changes.options.keys().all(is_back)
     }
 
-    /// The repair of a VM that has lost `shares: 0` while it still runs with the ceiling of an undone preparation. It gets the
-    /// option back now, and then its deletion as a pending value.
+    /// The next repair for a VM that has lost `shares: 0` while `prepare --undo` is pending, so that it still has its ceiling.
+    /// There are two: [`Repair::Shares`] sets `shares: 0` again, and then [`Repair::Undo`] makes its deletion pending.
     pub(super) fn repair_of_pending_undo(
         &self,
         files: &impl SharedFiles,
