@@ -168,24 +168,20 @@ impl Scalar for Mib {
     }
 
     fn form() -> ValueForm {
-        ValueForm::Pattern(r"^[0-9]+(\.[0-9]+)? ?[KkMmGgTt][Ii][Bb]$")
+        ValueForm::NumberOrPattern(r"^[0-9]+(\.[0-9]+)? ?([KkMmGgTt]([Ii]?[Bb])?)?$")
     }
 
-    /// `512MiB`, `4GiB`, `1.5GiB`, `1TiB`: whole mebibytes. A number without a unit and `GB` are ambiguous and
-    /// therefore invalid.
+    /// `512MiB`, `4GiB`, `1.5GiB`, `1TiB`: whole mebibytes. As in Proxmox VE, `8G`, `8GB` and `8192` all mean 8 GiB.
     fn read(text: &str) -> Result<Self, Option<String>> {
         let (number, unit) = split_unit(text).ok_or(None)?;
-        let write = |unit: &str| Err(Some(format!("write {number}{unit}")));
         let factor = match unit.to_ascii_lowercase().as_str() {
+            // Such a number can be meant as GiB, and would then take nearly all memory from a guest.
+            "" if number < 64.0 => return Err(Some(format!("write {number}GiB"))),
+            "" if number <= 128.0 => return Err(Some(format!("write {number}MiB or {number}GiB"))),
             "kib" => 1.0 / 1024.0,
-            "mib" => 1.0,
-            "gib" => 1024.0,
-            "tib" => 1024.0 * 1024.0,
-            // Small numbers without a unit probably mean GiB, large ones MiB.
-            "" if number < 64.0 => return write("GiB"),
-            "" | "m" | "mb" => return write("MiB"),
-            "g" | "gb" => return write("GiB"),
-            "t" | "tb" => return write("TiB"),
+            "" | "m" | "mb" | "mib" => 1.0,
+            "g" | "gb" | "gib" => 1024.0,
+            "t" | "tb" | "tib" => 1024.0 * 1024.0,
             _ => return Err(None),
         };
         let mib = number * factor;

@@ -14,7 +14,7 @@ impl<T: Scalar> Scalar for Bound<T> {
     fn form() -> ValueForm {
         match T::form() {
             ValueForm::Number => ValueForm::NumberOrPattern(r"^[0-9]+ ?%$"),
-            _ => ValueForm::Pattern(r"^[0-9]+(\.[0-9]+)? ?([KkMmGgTt][Ii][Bb]|%)$"),
+            _ => ValueForm::NumberOrPattern(r"^[0-9]+(\.[0-9]+)? ?([KkMmGgTt]([Ii]?[Bb])?|%)?$"),
         }
     }
 

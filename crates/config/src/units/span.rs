@@ -72,7 +72,7 @@ impl Scalar for Option<Span<Mib>> {
     }
 
     fn form() -> ValueForm {
-        ValueForm::Pattern(r"^([0-9].*\.\..*[Ii][Bb]|none)$")
+        ValueForm::Pattern(r"^([0-9].*\.\..+|none)$")
     }
 
     fn read(text: &str) -> Result<Self, Option<String>> {
