@@ -243,6 +243,7 @@ impl ClusterWorker {
             silent: Some(silent),
             pause: (self.pause.clone()).or(self.known.pause.clone().filter(|it| it.cluster)),
             configured: self.known.configured.clone(),
+            before_prepare: self.known.before_prepare.clone(),
             agent_values: self.known.agent_values.clone(),
             ..ClusterFindings::default()
         };

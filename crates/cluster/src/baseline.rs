@@ -342,6 +342,10 @@ impl Baseline {
             // An earlier version changed the VM and did not store the values.
             return Vec::new();
         };
+        let mut was = self.own;
+        for (option, intent) in intents {
+            was.set(*option, intent.to);
+        }
         let edit = |option: SizeOption| {
             let (to, intent) = (is.get(option), intents.get(&option));
             let from = intent.map_or(self.own.get(option), |intent| intent.to);
@@ -359,7 +363,8 @@ impl Baseline {
                 option,
                 from,
                 to,
-                is_same_size: from == effective_size(option, to, is),
+                is_same_size: from == effective_size(option, to, is)
+                    || is_preparation(option, &was, is),
                 was_agents: self.own_at_agents_value(option, to).is_some(),
             })
         };
@@ -464,6 +469,23 @@ impl Baseline {
 fn effective_size(option: SizeOption, value: SizeValue, of: &ConfiguredOptions) -> SizeValue {
     let all = (option == SizeOption::Vcpus && of.max_vcpus > 0).then_some(of.max_vcpus.into());
     value.or(all)
+}
+
+/// Whether the edit of `option` only keeps a VM at its size below a higher ceiling, as the `qm set` that `prepare` prints does.
+fn is_preparation(option: SizeOption, was: &ConfiguredOptions, is: &ConfiguredOptions) -> bool {
+    match option {
+        _ if is.kind == GuestKind::Lxc => false,
+        SizeOption::Memory | SizeOption::Balloon | SizeOption::Shares => {
+            // The balloon includes the overhead of the ceiling, so it is above `memory` while the ceiling is pending.
+            let awaits_ceiling = is.balloon > Some(is.memory);
+            let has_ceiling = is.memory > was.memory && is.most_memory() < is.memory;
+            is.shares == Some(0)
+                && is.most_memory() >= was.most_memory()
+                && (awaits_ceiling || has_ceiling)
+        }
+        SizeOption::Cpulimit => was.cpulimit.is_none() && is.cpulimit == was.cpu_size(),
+        SizeOption::Vcpus | SizeOption::Cores => false,
+    }
 }
 
 impl fmt::Display for Baseline {

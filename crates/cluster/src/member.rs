@@ -18,6 +18,7 @@ use super::facts::{LastChange, VmFacts};
 use super::files::{FilesError, SharedFiles};
 use super::ha::HaStatus;
 use super::janitor::{Clock, Janitor};
+use super::preparation::Preparations;
 use super::report::{AgentReport, Reporter};
 use super::round::{AppliedChange, Arrival, Round, View};
 use super::unacquired::Unacquired;
@@ -36,6 +37,7 @@ pub struct Member {
     /// The VMs of this agent, with their shared data as last read or written.
     own: BTreeMap<VmId, OwnedVm>,
     unacquired: Unacquired,
+    preparations: Preparations,
     /// Changes that are not stored in the shared data yet.
     unstored: BTreeMap<VmId, UnstoredChange>,
     pause: Option<Pause>,
@@ -69,6 +71,7 @@ impl Member {
             node,
             own: BTreeMap::new(),
             unacquired: Unacquired::default(),
+            preparations: Preparations::default(),
             unstored: BTreeMap::new(),
             pause: None,
             last_round: None,
@@ -136,6 +139,12 @@ impl Member {
             view.agent_values
                 .extend(values.map(|(option, value)| ((vm, option), value)));
         }
+        let here = round.vms.iter().filter(|(_, seen)| seen.owner == self.node);
+        let configured =
+            here.map(|(vm, seen)| (*vm, view.configured.get(vm).copied().or(seen.settings)));
+        view.before_prepare = self
+            .preparations
+            .refresh(files, &self.node, configured, clock.at);
         if round.quorate {
             view.problem = self
                 .housekeeping(files, round.report, clock, &mut view)

@@ -5,6 +5,7 @@
 //! one becomes active at the next power cycle.
 
 mod next_start;
+mod origin;
 mod percentage_base;
 mod record;
 mod resize;
@@ -30,6 +31,7 @@ use vm_autoscale_pve::config_file::ConfigLines;
 use vm_autoscale_pve::{VmConfig, start_rules};
 
 pub use next_start::{Conflict, NextStart, Repair};
+pub(super) use origin::Preparations;
 pub(super) use record::{PREPARED, remove_record};
 pub use resize::{Resize, ResizeLimits, ResizeOutcome, ResizePlan, rightsized};
 pub(super) use undo::overwrite_undo;
@@ -45,10 +47,12 @@ pub(super) fn is_prepared(files: &impl SharedFiles, vm: VmId, edit: &Edit) -> bo
     };
     let written = record.written.get(name);
     let written = written.filter(|entry| value(&entry.from) == edit.from);
-    // `prepare` can have replaced a pending value of `rightsize`.
+    // `prepare` can have replaced a value of an earlier `prepare`, or a pending one of `rightsize`.
     let is_pending = |option: &PreparedOption| {
         option.was_pending(edit.option.text(edit.to).as_deref())
-            && (value(&option.before) == edit.from || written.is_some())
+            && (value(&option.before) == edit.from
+                || option.was_pending(edit.option.text(edit.from).as_deref())
+                || written.is_some())
     };
     record.changes.options.get(name).is_some_and(is_pending)
         || written.is_some_and(|entry| value(&entry.to) == edit.to)
@@ -173,6 +177,7 @@ impl OwnedConfig {
         record.planned = None;
         if record.changes.is_undone && !self.is_prepared_again(&record) {
             record.changes.options.clear();
+            record.changes.onlines_vcpus = false;
             (record.changes.deflate_on_oom, record.changes.sizes) = (false, None);
         }
         Ok(record)
@@ -287,6 +292,24 @@ impl OwnedConfig {
             false => lines.set_now("args", Some(&args)),
         }
         self.replace(files, &lines.text())
+    }
+
+    /// Makes `settings` pending in a VM that `runs`. The caller has held the VM's lock since [`Self::read`].
+    ///
+    /// # Errors
+    /// [`Denied`]: the file is unchanged.
+    pub fn set_at_next_start(
+        &self,
+        files: &impl SharedFiles,
+        settings: &[Setting],
+        runs: bool,
+    ) -> Result<(), Denied> {
+        let values = settings
+            .iter()
+            .map(|it| (it.option.clone(), Some(it.value.clone())));
+        self.write_values(files, &mut self.record(files)?, &values.collect(), |_| {
+            !runs
+        })
     }
 
     /// The record's entry for setting the option `name` to `to`.

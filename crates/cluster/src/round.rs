@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use vm_autoscale_model::{
-    ByHand, ChangeResult, ClusterFindings, ConfiguredOptions, Day, Hold, LearnedState, Moment,
-    NodeName, Pause, Resource, SizeOption, SizeValue, VmId, VmPresence,
+    BeforePrepare, ByHand, ChangeResult, ClusterFindings, ConfiguredOptions, Day, Hold,
+    LearnedState, Moment, NodeName, Pause, Resource, SizeOption, SizeValue, VmId, VmPresence,
 };
 
 use super::copies::CloneOrigin;
@@ -63,6 +63,8 @@ pub struct View {
     pub holds: BTreeMap<VmId, Hold>,
     /// The configured options of VMs that agents have changed.
     pub configured: BTreeMap<VmId, ConfiguredOptions>,
+    /// The options that `prepare` has replaced.
+    pub before_prepare: BTreeMap<VmId, BeforePrepare>,
     /// The last values that an agent set, where they differ from the configured ones.
     pub agent_values: BTreeMap<(VmId, SizeOption), SizeValue>,
     /// The options that people changed by hand.
@@ -105,6 +107,7 @@ impl View {
             pause: pause.or_else(|| self.pause.clone()),
             holds: self.holds.clone(),
             configured: self.configured.clone(),
+            before_prepare: self.before_prepare.clone(),
             agent_values: self.agent_values.clone(),
             by_hand: self.by_hand.clone(),
             fails_over: fails_over.collect(),

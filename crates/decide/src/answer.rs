@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use vm_autoscale_model::{Hint, Limits, Mib, Moment, Outlook, Reason, Resource, Size, VmView};
+use vm_autoscale_model::{
+    CEILING_PER_OVERHEAD, Hint, Limits, Mib, Moment, Outlook, Reason, Resource, Size, VmView,
+};
 
 use super::adjustment::Wish;
 use super::engine::Evaluation;
@@ -120,6 +122,16 @@ impl Evaluation<'_> {
                 .wanted
                 .max(range.top.min(method.allocation + reserve));
             (answer.under_pressure, answer.reason) = (true, Reason::Deflated);
+        }
+
+        // The VM boots with the balloon in its file. A pending ceiling then takes its overhead from that size.
+        let added =
+            (vm.memory.balloon.most.unwrap_or_default()).saturating_sub(vm.memory.configured);
+        if method.method.moves_balloon() && self.shrinks_always(resource) && added > Mib::ZERO {
+            let at_boot =
+                Size::from(usage.least + Mib(added.0 / CEILING_PER_OVERHEAD)).min(range.top);
+            answer.wanted = answer.wanted.max(at_boot);
+            answer.limit_next_shrink(method, method.stop_for(at_boot), None);
         }
 
         // A report of the guest that the node cannot confirm does not enlarge the VM, but prevents a shrink.

@@ -26,7 +26,7 @@ pub(super) fn as_configured(
     method: &UsableMethod,
 ) -> Limits {
     if method.method.limits_cpu_time()
-        && let Some(cpu_limit) = vm.configured_options.cpulimit
+        && let Some(cpu_limit) = vm.configured_options.unprepared().cpulimit
     {
         // The agent only raises the CPU limit.
         let least = own

@@ -128,12 +128,19 @@ impl RelativeLimits {
         cpu: [&mut Option<Cores>; 2],
         memory: [&mut Option<Mib>; 2],
     ) {
+        let unprepared = configured.unprepared();
         for (limit, percentage) in cpu.into_iter().zip([self.cpu_min, self.cpu_max]) {
-            *limit = limit.or_else(|| Some(percentage?.of_cpu(configured.cpu_size()?)));
+            *limit = limit.or_else(|| Some(percentage?.of_cpu(unprepared.cpu_size()?)));
         }
-        for (limit, percentage) in memory.into_iter().zip([self.memory_min, self.memory_max]) {
-            *limit = limit.or_else(|| Some(percentage?.of_memory(configured.most_memory())));
-        }
+        let [min, max] = memory;
+        let size = configured.most_memory();
+        *min = min.or_else(|| {
+            Some(
+                self.memory_min?
+                    .of_memory(unprepared.most_memory().min(size)),
+            )
+        });
+        *max = max.or_else(|| Some(self.memory_max?.of_memory(size)));
     }
 }
 

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{ByHand, ConfiguredOptions, Hold, NodeName, Pause, SizeOption, SizeValue, VmId};
+use super::{
+    BeforePrepare, ByHand, ConfiguredOptions, Hold, NodeName, Pause, SizeOption, SizeValue, VmId,
+};
 
 /// The location of a managed guest, and whether this node's agent can take it over.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +31,8 @@ pub struct ClusterFindings {
     pub holds: BTreeMap<VmId, Hold>,
     /// The configured options of guests that the agent has changed.
     pub configured: BTreeMap<VmId, ConfiguredOptions>,
+    /// The options that `prepare` has replaced.
+    pub before_prepare: BTreeMap<VmId, BeforePrepare>,
     /// The last values that an agent set, where they differ from the configured ones.
     pub agent_values: BTreeMap<(VmId, SizeOption), SizeValue>,
     /// The options that people changed by hand.

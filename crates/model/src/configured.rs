@@ -5,7 +5,7 @@ use std::fmt;
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::{Cores, GuestKind, Method, Mib};
+use super::{BeforePrepare, Cores, GuestKind, Method, Mib};
 
 /// An option of a guest's configuration that the agent can set and `release` restores.
 #[derive(
@@ -145,9 +145,29 @@ pub struct ConfiguredOptions {
     pub balloon: Option<Mib>,
     /// `shares`; `None` means unset.
     pub shares: Option<u32>,
+    /// What `prepare` has replaced. It comes from the record of `prepare`, and is not stored with the options.
+    #[serde(skip)]
+    pub before_prepare: BeforePrepare,
 }
 
 impl ConfiguredOptions {
+    /// These options without the balloon and the CPU limit that `prepare` has set.
+    #[must_use]
+    pub fn unprepared(mut self) -> Self {
+        let before = std::mem::take(&mut self.before_prepare);
+        if let Some((memory, balloon, shares)) = before.memory {
+            // The record already has a larger size of `rightsize` while that is pending.
+            self.balloon = balloon.min(self.balloon);
+            self.memory = memory.min(self.memory);
+            self.shares = shares;
+        }
+        if before.vcpus.is_some() {
+            self.vcpus = before.vcpus;
+            self.cpulimit = None;
+        }
+        self
+    }
+
     /// The `balloon` of a VM, if it is less than all memory.
     pub fn balloon_minimum(&self) -> Option<Mib> {
         self.balloon

@@ -110,7 +110,10 @@ pub use peak::KnownPeak;
 pub use plan::{
     ByHand, Change, FullNode, HeldByHand, MemoryCapacity, Migration, OpenWindow, Plan, Verdict,
 };
-pub use preparation::{DeflateOnOom, GrowthRange, Prepared, TerraformLines, Undone};
+pub use preparation::{
+    BeforePrepare, CEILING_PER_OVERHEAD, DeflateOnOom, GrowthRange, Prepared, TerraformLines,
+    Undone,
+};
 pub use pressure::{MemoryActivity, PressureGauge, is_little_available};
 pub use problem::{Problem, ProblemEnd};
 pub use program::{Argv, ProgramAnswer, ProgramQuestion, command_line};

@@ -33,10 +33,10 @@ impl Limits {
     /// The limits from `settings` for a guest with the options `configured`.
     ///
     /// The default maximum is the guest's own configuration. The default minimum is one core, and a quarter of the
-    /// memory, but at least 1 GiB (256 MiB for a container, all memory of a smaller guest) and at least the guest's own `balloon`.
+    /// memory, but at least 1 GiB (256 MiB for a container, all memory of a smaller guest) and at least the admin's `balloon`.
+    /// The options that `prepare` has set raise no minimum.
     pub fn new(settings: &VmSettings, configured: &ConfiguredOptions) -> Self {
         let settings = &*settings.for_guest(configured);
-        let configured = &before_prepare(*configured, settings);
         let cores = match (configured.kind, configured.cores) {
             (GuestKind::Qemu, _) => Cores::whole(configured.max_vcpus),
             (GuestKind::Lxc, Some(cores)) => Cores::whole(cores),
@@ -44,10 +44,10 @@ impl Limits {
         };
         let cpu_max = settings.cpu.max.unwrap_or(cores);
         let memory_max = settings.memory.max.unwrap_or(configured.memory);
-        let quarter = Mib(configured.memory.0 / 4);
-        let least = quarter
-            .max(least_memory(configured.kind).min(configured.memory))
-            .max(configured.balloon.unwrap_or_default());
+        let base = base_of_minimum(configured, settings);
+        let least = Mib(base.memory.0 / 4)
+            .max(least_memory(base.kind).min(base.memory))
+            .max(base.balloon.unwrap_or_default());
         Self {
             cpu_min: settings.cpu.min.unwrap_or(LEAST_CPU).min(cpu_max),
             cpu_max,
@@ -64,7 +64,7 @@ impl Limits {
         configured: &ConfiguredOptions,
     ) -> Self {
         if settings.memory.min.is_none() && settings.relative.memory_min.is_none() {
-            let balloon = before_prepare(*configured, settings)
+            let balloon = base_of_minimum(configured, settings)
                 .balloon
                 .unwrap_or_default();
             self.memory_min = self
@@ -110,8 +110,10 @@ impl VmSettings {
     }
 }
 
-/// The configured options as before `prepare`. Where the maximum is a percentage, a fixed balloon is the VM's size and not its minimum.
-fn before_prepare(mut configured: ConfiguredOptions, settings: &VmSettings) -> ConfiguredOptions {
+/// The options from which the built-in minimum of the memory follows. A maximum in percent takes a fixed balloon as the VM's
+/// size, so that balloon is no minimum even if the admin has set it.
+fn base_of_minimum(configured: &ConfiguredOptions, settings: &VmSettings) -> ConfiguredOptions {
+    let mut configured = configured.unprepared();
     if settings.relative.memory_max.is_some() && configured.shares == Some(0) {
         (configured.memory, configured.balloon) = (configured.most_memory(), None);
     }

@@ -7,6 +7,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Cores, GuestKind, GuestReach, Mib, Setting, Span, Start, VmId};
 
+/// For this many MiB of its ceiling, Linux loses one MiB of available memory: it keeps 64 bytes and some tables for each
+/// page, and reserves a 256th in its lower zones.
+pub const CEILING_PER_OVERHEAD: u64 = 44;
+
+/// The admin's values that `prepare` has replaced with a balloon or a CPU limit. The minimums follow from these.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct BeforePrepare {
+    /// `memory`, `balloon` and `shares`; `None` if the balloon is the admin's.
+    pub memory: Option<(Mib, Option<Mib>, Option<u32>)>,
+    /// The number of vCPUs; `None` if the CPU limit is the admin's.
+    pub vcpus: Option<u32>,
+}
+
 /// The settings with which a VM can get more resources.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Prepared {

@@ -84,6 +84,8 @@ impl Readings {
                     vm.methods = method_states(vm, self.at);
                 }
             }
+            vm.configured_options.before_prepare =
+                cluster.before_prepare.get(id).copied().unwrap_or_default();
             // Reclaimed memory leaves no record. Unless pvestatd moves the balloon, only an agent takes it below the file's size.
             let balloon = &vm.memory.balloon;
             let is_reduced = balloon

@@ -9,7 +9,7 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{CpuTimes, NodeMemory, clock, pools};
 use vm_autoscale_model::{
     Capabilities, Capability, CapabilityCause, ConfiguredOptions, GuestKind, Limits, Mib, Moment,
-    NodeName, Power, Reading, VmId, VmName, VmSettings,
+    NodeName, Power, Reading, Resource, VmId, VmName, VmSettings,
 };
 use vm_autoscale_pve::advice::{advise_running, growth_range};
 use vm_autoscale_pve::ladder::DimmLimits;
@@ -228,6 +228,12 @@ impl VmReadings {
         self.answers.as_ref()?.as_ref().ok()
     }
 
+    /// Whether the balloon driver sends the statistics of Linux.
+    pub fn reports_as_linux(&self) -> bool {
+        let stats = self.answered().map(|answers| &answers.guest_stats);
+        matches!(stats, Some(Ok(Some(stats))) if stats.are_from_linux())
+    }
+
     /// The memory that the balloon leaves to the guest, if QEMU reports it.
     pub fn balloon(&self) -> Option<Mib> {
         Some(self.answered()?.balloon.as_ref().ok()?.as_ref()?.actual)
@@ -267,7 +273,12 @@ impl VmReadings {
             now: self.at,
             dimm_limits: places.here.limits,
         });
-        let next = config.next_as_configured(configured);
+        let known = if self.reports_as_linux() {
+            config.as_linux()
+        } else {
+            config.clone()
+        };
+        let next = known.next_as_configured(configured);
         let limits = Limits::widest(own, &next.configured_options());
         let wish = TargetSize {
             cpu: limits.cpu_max,
@@ -281,7 +292,7 @@ impl VmReadings {
         let has_device = runs && config.has_balloon() && config.pinned_because().is_none();
         let advice = advice(
             &next,
-            runs.then_some((&config, configured)),
+            runs.then_some((&known, configured)),
             places,
             wish,
             Methods::wanted_by(own),
@@ -314,7 +325,8 @@ fn advice(
     balloon: Option<&Capability>,
 ) -> Advice {
     let silence = balloon.and_then(Capability::obstacle);
-    let silence = silence.filter(|_| methods.ceiling && wish.memory > next.memory);
+    let silence =
+        silence.filter(|_| methods.ceiling && wish.memory > next.memory && !next.is_windows());
     if silence.is_some() {
         (methods.ceiling, methods.dimms) = (false, false);
     }
@@ -322,9 +334,10 @@ fn advice(
         Some((config, configured)) => advise_running(config, configured, places, wish, methods),
         None => advise(next, places, wish, methods),
     };
-    advice
-        .not_advised
-        .extend(silence.map(|why| format!("more memory, until the balloon driver answers: {why}")));
+    if let Some(why) = silence {
+        let what = "more memory, until the balloon driver answers";
+        advice.refuse(Resource::Memory, what, why.to_string());
+    }
     let prepared = advice.applied_to(next);
     if balloon.is_none()
         && prepared.memory > next.memory.max(prepared.configured_options().most_memory())

@@ -3,7 +3,7 @@
 use vm_autoscale_cluster::{OwnedConfig, SharedFiles};
 use vm_autoscale_model::{
     AdminLimits, ConfiguredOptions, CpuMethod, DeflateOnOom, GrowthRange, GuestKind, Limits,
-    MemoryMethod, Mib, Prepared, Resource, Settings, Span, Start, VmId, VmSettings,
+    MemoryMethod, Mib, Prepared, Resource, Setting, Settings, Span, Start, VmId, VmSettings,
 };
 use vm_autoscale_pve::advice::{deflation, terraform};
 use vm_autoscale_pve::{Advice, Hotplug, VmConfig, read_notes, set_command};
@@ -157,16 +157,20 @@ fn advise(
 
     // A size that the agent has set stays as it is: only the baseline gets the new value, and `qm` does not.
     let all = advice.settings();
+    // With hotplug, `qm` would plug the vCPUs for a CPU limit at once, and many guests would leave them offline.
+    let waits =
+        |setting: &Setting| own.cpu.method == CpuMethod::Cpulimit && setting.option == "vcpus";
     advice
         .lines
-        .retain(|line| guest.set_by_agent(&line.setting.option).is_none());
+        .retain(|line| waits(&line.setting) || guest.set_by_agent(&line.setting.option).is_none());
     let set = advice.settings();
+    let (at_next_start, by_qm): (Vec<_>, Vec<_>) = set.iter().cloned().partition(waits);
     let deflates = deflate_on_oom == DeflateOnOom::Added;
     let mut steps = vec![Step::Record(RecordChange::BeginPreparation {
         settings: all.clone(),
         deflates,
     })];
-    steps.extend((!set.is_empty()).then(|| Step::Configure(set.clone())));
+    steps.extend((!by_qm.is_empty()).then_some(Step::Configure(by_qm)));
     // `qm set --balloon` would also return the reclaimed memory, which the node may not have, and would end a shrink.
     let reduced = inputs
         .vm()?
@@ -181,7 +185,13 @@ fn advise(
             "it has got its reclaimed memory back",
         ));
     }
-    steps.push(Step::Record(RecordChange::SetBaseline(all)));
+    let in_baseline = all.into_iter().filter(|setting| !waits(setting));
+    steps.push(Step::Record(RecordChange::SetBaseline(
+        in_baseline.collect(),
+    )));
+    if !at_next_start.is_empty() {
+        steps.push(Step::Edit(FileEdit::SetAtNextStart(at_next_start)));
+    }
     steps.extend(deflates.then_some(Step::Edit(FileEdit::AddDeflation)));
     // A stopped VM gets memory hotplug at once, so its file does not reveal that the guest has never booted with it.
     let has_dimms = |config: &VmConfig| config.hotplug.contains(&Hotplug::Memory);
@@ -209,13 +219,17 @@ fn advise(
 }
 
 /// The size to which the settings in `prepared` move the balloon of a running VM at once. That happens only if they replace
-/// a pending `balloon` of an undo, while the active one is the agent's.
+/// a pending `balloon` of an undo, while the active one is the agent's, or if they end auto-ballooning.
 fn live_balloon<F>(inputs: &Inputs<'_, F>, prepared: &Prepared) -> Result<Option<Mib>, Refusal> {
     let (config, configured) = (&inputs.guest.config, &inputs.guest.configured);
     let set = prepared.set.iter().find(|set| set.option == "balloon");
     let size = set.and_then(|set| set.value.parse().ok()).map(Mib);
     let is_agents = config.shares == Some(0) && config.balloon != configured.balloon;
-    let size = size.filter(|size| is_agents && *size != config.memory_given());
+    let ends_auto_ballooning =
+        configured.shares != Some(0) && configured.balloon_minimum().is_some();
+    let size = size.map(|size| size.min(config.memory));
+    let size =
+        size.filter(|size| (is_agents || ends_auto_ballooning) && *size != config.memory_given());
     Ok(match size {
         Some(size) if inputs.vm()?.runs() => Some(size),
         _ => None,
@@ -230,9 +244,12 @@ fn balloon_obstacle<F>(inputs: &Inputs<'_, F>, size: Mib) -> Result<Option<Strin
         true => Some(format!("the agent has given it {has}{reboot}")),
         false => match inputs.memory()? {
             Ok(account) => {
-                let remedy = match account.depends_on_restarts(vm, size) {
-                    true => IF_A_VM_RESTARTS,
-                    false => &reboot,
+                let remedy = if account.depends_on_restarts(vm, size) {
+                    IF_A_VM_RESTARTS
+                } else if inputs.guest.config.is_pending("balloon") {
+                    &reboot
+                } else {
+                    "; free memory on the node first"
                 };
                 (account.lacks_for(vm, size)).map(|lacks| format!("the node lacks {lacks}{remedy}"))
             }

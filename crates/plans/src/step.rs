@@ -106,6 +106,8 @@ impl RecordChange {
 pub enum FileEdit {
     /// Add `deflate-on-oom` to `args`.
     AddDeflation,
+    /// Write values for the next start.
+    SetAtNextStart(Vec<Setting>),
     /// Write the values from before `prepare`.
     UndoPreparation,
     /// Write a new size.
@@ -130,6 +132,7 @@ impl FileEdit {
         let mut result = StepResult::default();
         match self {
             Self::AddDeflation => present.add_deflation(files, runs)?,
+            Self::SetAtNextStart(settings) => present.set_at_next_start(files, settings, runs)?,
             Self::UndoPreparation => result.undone = Some(present.undo(files, runs)?),
             Self::Resize(_)
                 if (&present.text, present.configured) != (&planned.text, planned.configured) =>

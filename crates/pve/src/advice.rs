@@ -1,7 +1,7 @@
 //! Advises options of a VM's configuration that allow the VM to grow further. Each option has its reason, and each
 //! option that is not advised has one, too.
 //!
-//! The DIMM applies each step to a copy of the configuration that the VM has at its next start. It advises the step
+//! The module applies each step to a copy of the configuration that the VM has at its next start. It advises the step
 //! only if its resource has no [`Obstacle`] on any node where the VM may start. The functions have no side effects.
 
 mod ceiling;
@@ -10,7 +10,7 @@ pub mod deflation;
 pub mod resize;
 pub mod terraform;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
@@ -19,8 +19,8 @@ use super::config_file::{Hotplug, VmConfig};
 use super::ladder::{DimmLimits, Ladder};
 use super::start_rules::{Obstacle, StartNode, obstacles_of};
 use vm_autoscale_model::{
-    CapabilityCause, ConfiguredOptions, Cores, CpuMethod, GrowthRange, MemoryMethod, Mib, Resource,
-    Setting, Span, Start, VmSettings,
+    CapabilityCause, ConfiguredOptions, Cores, CpuMethod, GrowthRange, MemoryMethod, Method, Mib,
+    Resource, Setting, Span, Start, VmSettings,
 };
 
 /// The nodes on which a VM may start.
@@ -113,6 +113,9 @@ pub struct Advice {
     pub lines: Vec<AdvisedOption>,
     /// The reasons why further options are not advised, one sentence each.
     pub not_advised: Vec<String>,
+    /// The first of these reasons for each resource.
+    #[serde(skip)]
+    pub obstacles: BTreeMap<Resource, String>,
     /// The effects that are unknown until they are tried, one sentence each.
     pub not_known: Vec<String>,
     /// The disadvantages of the advised options, one sentence each.
@@ -142,6 +145,12 @@ impl Advice {
         )
     }
 
+    /// Notes that `what`, which would let `resource` grow further, is not advised.
+    pub fn refuse(&mut self, resource: Resource, what: &str, why: String) {
+        self.not_advised.push(format!("{what}: {why}"));
+        self.obstacles.entry(resource).or_insert(why);
+    }
+
     fn add_step(&mut self, step: Vec<AdvisedOption>) {
         for line in step {
             match self
@@ -165,6 +174,8 @@ impl Advice {
 pub struct Methods {
     /// vCPUs.
     pub vcpus: bool,
+    /// More cores, behind a CPU limit.
+    pub cpu_limit: bool,
     /// DIMMs.
     pub dimms: bool,
     /// The balloon device.
@@ -178,6 +189,7 @@ impl Methods {
     pub fn wanted_by(own: &VmSettings) -> Self {
         Self {
             vcpus: matches!(own.cpu.method, CpuMethod::Auto | CpuMethod::Vcpus),
+            cpu_limit: own.cpu.method == CpuMethod::Cpulimit,
             dimms: matches!(own.memory.method, MemoryMethod::Auto | MemoryMethod::Dimm),
             // The balloon device also reports how much memory the guest needs, whichever method moves.
             balloon: own.memory.method != MemoryMethod::Off,
@@ -191,6 +203,7 @@ impl Methods {
     /// Only vCPUs.
     pub(super) const VCPUS: Self = Self {
         vcpus: true,
+        cpu_limit: false,
         dimms: false,
         balloon: false,
         ceiling: false,
@@ -198,6 +211,7 @@ impl Methods {
     /// Only DIMMs.
     pub(super) const DIMMS: Self = Self {
         vcpus: false,
+        cpu_limit: false,
         dimms: true,
         balloon: false,
         ceiling: false,
@@ -205,6 +219,7 @@ impl Methods {
     /// Only the balloon.
     pub(super) const BALLOON: Self = Self {
         vcpus: false,
+        cpu_limit: false,
         dimms: false,
         balloon: true,
         ceiling: false,
@@ -258,9 +273,6 @@ impl<'a> Adviser<'a> {
     }
 
     fn advise(mut self, wish: TargetSize, methods: Methods) -> Advice {
-        if self.config.template {
-            return self.advice;
-        }
         if !self.config.bound_to.is_empty() {
             let nodes: Vec<String> = self.config.bound_to.iter().map(u64::to_string).collect();
             self.advice.not_known.push(format!(
@@ -292,6 +304,13 @@ impl<'a> Adviser<'a> {
             let step = vcpu_step(&self.config, self.places, wish);
             self.attempt("vCPU hotplug", Some(Resource::Cpu), step);
         }
+        if methods.cpu_limit {
+            let step = cpu_limit_step(&self.config, self.places, wish);
+            // `prepare` makes `vcpus` pending without `qm`, so the running guest does not get them.
+            let running = self.running.take();
+            self.attempt("more cores", Some(Resource::Cpu), step);
+            self.running = running;
+        }
         self.advise_memory(wish, methods);
         if methods.balloon && !self.config.has_balloon() {
             let step = balloon_step(&self.config);
@@ -314,7 +333,14 @@ impl<'a> Adviser<'a> {
                 ),
                 false => why,
             });
+            let (_, cap) = ceiling::capped(&self.config, self.places, wish.memory);
             self.attempt("more memory", Some(Resource::Memory), step);
+            let most = self.config.memory;
+            let is_refused = self.advice.obstacles.contains_key(&Resource::Memory);
+            if let Some(why) = cap.filter(|_| !had_dimms && !is_refused && most < wish.memory) {
+                self.advice
+                    .refuse(Resource::Memory, &format!("memory above {most}"), why);
+            }
         } else if methods.dimms {
             let step = dimm_step(&self.config, self.places, wish);
             self.attempt("memory hotplug", Some(Resource::Memory), step);
@@ -357,7 +383,9 @@ impl<'a> Adviser<'a> {
                 self.advice.add_step(step);
                 self.config = next;
             }
-            Err(why) => self.advice.not_advised.push(format!("{name}: {why}")),
+            Err(why) => self
+                .advice
+                .refuse(resource.unwrap_or(Resource::Memory), name, why),
         }
     }
 
@@ -388,10 +416,19 @@ pub fn growth_range(
     wish: TargetSize,
     methods: Methods,
 ) -> GrowthRange {
-    let vcpus = config.plugged_vcpus();
-    let most_vcpus = match methods.vcpus && config.hotplug.contains(&Hotplug::Cpu) {
-        true => config.useful_vcpus().min(wish.cpu.floor()).max(vcpus),
-        false => vcpus,
+    let least = config.cores_given();
+    let vcpus = if methods.vcpus && config.hotplug.contains(&Hotplug::Cpu) {
+        config
+            .useful_vcpus()
+            .min(wish.cpu.floor())
+            .max(config.plugged_vcpus())
+    } else {
+        config.plugged_vcpus()
+    };
+    let most_cpu = if methods.vcpus || methods.cpu_limit {
+        Cores::whole(vcpus).min(wish.cpu).max(least)
+    } else {
+        least
     };
     let size = config.configured_options().most_memory();
     let by_dimms = (methods.dimms && config.hotplug.contains(&Hotplug::Memory)).then(|| {
@@ -405,8 +442,8 @@ pub fn growth_range(
         .map_or(size, |most| most.max(size));
     GrowthRange {
         cpu: Some(Span {
-            least: Cores::whole(vcpus),
-            most: Cores::whole(most_vcpus),
+            least,
+            most: most_cpu,
         }),
         memory: Some(Span { least: size, most }),
     }
@@ -422,9 +459,7 @@ fn name_vhost_limit(advice: &mut Advice, config: &VmConfig, places: &StartNodes,
     let here = below_wish(limits);
     if let Some(most) = here {
         let why = limits.explain_vhost(most);
-        advice
-            .not_advised
-            .push(format!("memory above {most}: {why}"));
+        advice.refuse(Resource::Memory, &format!("memory above {most}"), why);
     }
     // Other nodes do not report their number of regions.
     if let Some(usual) = below_wish(limits.with_default_regions())
@@ -480,7 +515,61 @@ fn repair(advice: &mut Advice, config: &mut VmConfig, places: &StartNodes) {
     }
 }
 
-/// Raises the number of vCPUs up to the wish, but not above the CPUs of the smallest node or of the VM's affinity.
+/// The `cores` for the wish, but not above the CPUs of the smallest node or of the VM's affinity; `None` if the VM has as many.
+fn more_cores(
+    config: &VmConfig,
+    places: &StartNodes,
+    wish: TargetSize,
+) -> Result<Option<u32>, String> {
+    let Some(cpus) = places.cpus() else {
+        return Err("the VM may start on a node whose number of CPUs is not known".to_owned());
+    };
+    // `cores` is per socket. The division rounds down, so the total stays within the limits.
+    let useful = config.affinity.unwrap_or(u32::MAX);
+    let cores = wish.cpu.ceil().min(cpus).min(useful) / config.sockets.max(1);
+    if config.sockets.saturating_mul(cores) <= config.max_vcpus() {
+        return Ok(None);
+    }
+    if config.has_custom_numa() {
+        return Err(
+            "the VM's NUMA topology (numa0 to numa7) has a fixed number of cores".to_owned(),
+        );
+    }
+    Ok(Some(cores))
+}
+
+/// Lets the VM start with the vCPUs for the wish, and limits their CPU time to its present size.
+fn cpu_limit_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> MissingOptions {
+    let cores = more_cores(config, places, wish)?;
+    let all = config.sockets.saturating_mul(cores.unwrap_or(config.cores));
+    let vcpus = all.min(wish.cpu.ceil());
+    if vcpus <= config.plugged_vcpus() {
+        return Ok(Vec::new());
+    }
+    let size = config.cores_given();
+    if size > Method::CPULIMIT_MAX {
+        return Err(format!(
+            "Proxmox VE accepts no CPU limit above {}",
+            Method::CPULIMIT_MAX
+        ));
+    }
+    let why = "the highest CPU limit without another power cycle";
+    let mut step = Vec::from_iter(cores.map(|cores| line("cores", cores, why)));
+    if config.vcpus.is_some() {
+        step.push(line(
+            "vcpus",
+            vcpus,
+            "the VM starts with all vCPUs that it may use",
+        ));
+    }
+    if config.cpulimit != Some(size) {
+        let why = "the VM keeps its current CPU time until it needs more";
+        step.push(line("cpulimit", size.as_f64(), why));
+    }
+    Ok(step)
+}
+
+/// Switches on CPU hotplug, and raises the number of vCPUs that can be plugged.
 fn vcpu_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> MissingOptions {
     let mut step = Vec::new();
     if config.is_windows() {
@@ -494,36 +583,17 @@ fn vcpu_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> Missin
     if !config.is_x86(places.here.limits) {
         return Err(CapabilityCause::VcpusNeedX86.to_string());
     }
-    let Some(cpus) = places.cpus() else {
-        return Err("the VM may start on a node whose number of CPUs is not known".to_owned());
-    };
-
-    // `cores` is per socket. The division rounds down, so the total stays within the limits.
-    let useful = config.affinity.unwrap_or(u32::MAX);
-    let wanted = wish.cpu.ceil().min(cpus).min(useful);
-    let cores = wanted / config.sockets.max(1);
-    let grows = config.sockets.saturating_mul(cores) > config.max_vcpus();
-    let plugs = config.hotplug.contains(&Hotplug::Cpu);
-    if config.max_vcpus() == 1 && !grows {
+    let cores = more_cores(config, places, wish)?;
+    if config.max_vcpus() == 1 && cores.is_none() {
         return Ok(step);
     }
 
-    if !plugs {
+    if !config.hotplug.contains(&Hotplug::Cpu) {
         let why = "vCPUs can then be added while the VM runs";
         step.push(line("hotplug", hotplug_with(config, Hotplug::Cpu), why));
     }
-    if grows {
-        if config.has_custom_numa() {
-            return Err(
-                "the VM's NUMA topology (numa0 to numa7) has a fixed number of cores".to_owned(),
-            );
-        }
-        step.push(line(
-            "cores",
-            cores,
-            "the maximum number of vCPUs without another power cycle",
-        ));
-    }
+    let why = "the maximum number of vCPUs without another power cycle";
+    step.extend(cores.map(|cores| line("cores", cores, why)));
     if !step.is_empty() && config.vcpus.is_none() {
         let why = "the VM starts with its current number of vCPUs, not with all cores";
         step.push(line("vcpus", config.plugged_vcpus(), why));

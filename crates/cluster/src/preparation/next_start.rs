@@ -257,7 +257,12 @@ impl OwnedConfig {
                 && as_configured.configured_options().most_memory() < memory)
                 .then(|| held_back(SizeOption::Balloon, memory.0)),
             (self.has_pending(record, "cores")
+                && was_set("cpulimit")
+                && as_configured.cpulimit.is_none())
+            .then(|| Conflict::Unheld(SizeOption::Cpulimit, before.vcpus.into())),
+            (self.has_pending(record, "cores")
                 && was_set("vcpus")
+                && !was_set("cpulimit")
                 && as_configured.vcpus.is_none())
             .then(|| Conflict::Unheld(SizeOption::Vcpus, before.vcpus.into())),
             (self.has_pending(record, "memory")

@@ -7,7 +7,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{OwnedConfig, PREPARED, Record};
+use super::OwnedConfig;
 use crate::files::SharedFiles;
 use vm_autoscale_model::{ConfiguredOptions, GuestKind, Mib, Setting};
 
@@ -47,10 +47,16 @@ impl OwnedConfig {
         let holds_memory = own.is_some() || is.shares == Some(0);
         let records = match own {
             Some(sizes) => vec![sizes],
-            None if holds_vcpus || holds_memory => self.sizes_of_relatives(files),
+            None if holds_vcpus || holds_memory => {
+                let relatives = self.records_of_relatives(files).into_iter();
+                relatives
+                    .filter_map(|record| record.changes.sizes)
+                    .collect()
+            }
             None => Vec::new(),
         };
         let mut base = is;
+        base.before_prepare = self.before_prepare(files, &is).unwrap_or_default();
         for (before, ceiling) in records {
             let has = Sizes::of(&base);
             if holds_vcpus
@@ -67,21 +73,6 @@ impl OwnedConfig {
             }
         }
         base
-    }
-
-    /// The sizes in the records of the VMs from which this one may have been cloned.
-    fn sizes_of_relatives(&self, files: &impl SharedFiles) -> Vec<(Sizes, Sizes)> {
-        let Some(created) = self.config.created else {
-            return Vec::new();
-        };
-        let others = files.guests(PREPARED).unwrap_or_default().into_iter();
-        let records = others
-            .filter(|vm| *vm != self.vm)
-            .filter_map(|vm| Record::read(files, vm).ok());
-        records
-            .filter(|record| record.created == Some(created))
-            .filter_map(|record| record.changes.sizes)
-            .collect()
     }
 
     /// The size to which percentages refer, and the ceiling that the VM has with `settings`.

@@ -77,10 +77,13 @@ pub(super) struct Changes {
     pub(super) options: BTreeMap<String, PreparedOption>,
     /// Whether `prepare` added `deflate-on-oom` to `args`.
     pub(super) deflate_on_oom: bool,
+    /// Whether the guest agent brings plugged vCPUs online with `guest_agent: auto`. False in a record from before 0.5.0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) onlines_vcpus: bool,
     /// The sizes before the first `prepare`, and the most that the last one allows. `None` in a record of 0.2.0.
     #[serde(default)]
     pub(super) sizes: Option<(Sizes, Sizes)>,
-    /// Whether `prepare --undo` has reverted the three fields above.
+    /// Whether `prepare --undo` has reverted the fields above.
     #[serde(default)]
     pub(super) is_undone: bool,
     /// The last `rightsize` of each resource, or its undo.

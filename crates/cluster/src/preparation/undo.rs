@@ -150,6 +150,9 @@ impl OwnedConfig {
         let mut record = self.preparation(files)?;
         let (values, undone) = self.earlier_values(&record);
         if record.changes.options.is_empty() && !record.changes.deflate_on_oom {
+            if std::mem::take(&mut record.changes.onlines_vcpus) {
+                record.write(files, self.vm)?;
+            }
             return Ok(undone);
         }
         // These values make no difference to the running QEMU. If the agent has grown the guest to its ceiling, a release

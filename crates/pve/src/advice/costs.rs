@@ -20,7 +20,7 @@ pub(super) fn of(before: &VmConfig, after: &VmConfig) -> Vec<String> {
         ),
         (
             has_ceiling,
-            "at each boot, the guest sees the new maximum memory until its balloon driver loads, so a tmpfs or a program may \
+            "at each boot, the guest sees the new maximum memory until its balloon has filled, so a tmpfs or a program may \
              choose too large a size; the guest's kernel also uses 2 % of the added memory for itself",
         ),
         // QemuConfig.pm:235; pve-ha-manager: PVEVM.pm:189.

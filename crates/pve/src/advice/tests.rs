@@ -7,6 +7,7 @@ use vm_autoscale_model::{Cores, Mib};
 
 const ALL: Methods = Methods {
     vcpus: true,
+    cpu_limit: false,
     dimms: true,
     balloon: true,
     ceiling: true,

@@ -55,6 +55,7 @@ impl VmConfig {
             memory: self.memory,
             balloon: self.balloon.filter(|_| !is_container),
             shares: self.shares,
+            before_prepare: Default::default(),
         }
     }
 
@@ -109,6 +110,25 @@ impl VmConfig {
     /// Whether the guest is Linux 2.6 or later (`ostype: l26`).
     pub fn is_linux(&self) -> bool {
         self.ostype == "l26"
+    }
+
+    /// Whether `ostype` is missing or `other`, as in many VMs that are made from cloud images.
+    pub fn has_unknown_system(&self) -> bool {
+        self.ostype == "other"
+    }
+
+    /// This configuration with the `ostype` of Linux, if it names no system.
+    #[must_use]
+    pub fn as_linux(&self) -> Self {
+        let mut config = self.clone();
+        if config.has_unknown_system() {
+            "l26".clone_into(&mut config.ostype);
+        }
+        config.with_pending = self
+            .with_pending
+            .as_ref()
+            .map(|next| next.as_linux().into());
+        config
     }
 
     /// The CPU allocation according to the configuration: the vCPUs, or the CPU limit if it is lower.

@@ -174,6 +174,19 @@ pub struct GuestStats {
     pub direct_reclaims: Option<u64>,
 }
 
+impl GuestStats {
+    /// Whether these are the statistics of Linux. Windows sends the same fields, but its available memory is always the free
+    /// memory plus half of the cache (virtio-win: Balloon/app/memstat.cpp).
+    pub fn are_from_linux(&self) -> bool {
+        let (Some(available), Some(free), Some(cache)) =
+            (self.available, self.free, self.disk_caches)
+        else {
+            return false;
+        };
+        available.0.abs_diff(free.0 + cache.0 / 2) > 1
+    }
+}
+
 /// The memory that QEMU gives the guest (`query-memory-size-summary`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]

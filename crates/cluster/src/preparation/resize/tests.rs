@@ -159,6 +159,7 @@ impl Files {
         };
         let methods = Methods {
             vcpus: true,
+            cpu_limit: false,
             dimms: false,
             balloon: true,
             ceiling: true,

@@ -133,6 +133,7 @@ fn followed(text: &str) -> Option<(Config, usize)> {
     };
     let all = Methods {
         vcpus: true,
+        cpu_limit: false,
         dimms: true,
         balloon: true,
         ceiling: true,
