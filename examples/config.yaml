@@ -108,11 +108,12 @@ profiles:
     hand_hold: 1h
 
     # The use of the QEMU guest agent in a Linux VM with "agent: 1". It starts no program in the guest.
+    # auto    bring plugged vCPUs online in a VM that was prepared with version 0.5.0 or later, and nothing else
     # off     none
     # read    read /proc/meminfo of a VM without balloon statistics every 70 seconds, for the report and the history. A VM
     #         that is not managed has the value of its own section or of the profile default
     # online  also bring plugged vCPUs and DIMMs online in a managed VM
-    guest_agent: off
+    guest_agent: auto
 
     # The minimum time between two changes of a resource of a VM, 0s to 24h.
     cooldown:

@@ -20,7 +20,6 @@ use vm_autoscale_model::{
     Amount, ByHand, Change, ChangeResult, GuestKind, Method, NodeName, Outcome, OutcomeCause,
     Reading, Settings, Slots, Snapshot, VmId,
 };
-use vm_autoscale_pve::guest_agent::GuestAgents;
 use vm_autoscale_pve::{CommandLimits, Qm, VmConfig, pmxcfs};
 
 use super::actuator::Actuator;
@@ -87,7 +86,7 @@ impl Executor {
         let pct = Qm::for_containers(&layout, CommandLimits::default());
         let pct = Setter::new(layout.clone(), node.clone(), GuestKind::Lxc, pct);
         Self {
-            onliner: Onliner::new(GuestAgents::new(layout.clone(), node.clone())),
+            onliner: Onliner::new(&layout, &node),
             qemu: Qemu::new(layout.clone(), setter.clone()),
             lxc: Lxc::new(layout.clone(), pct.clone()),
             pct,
@@ -119,7 +118,7 @@ impl Executor {
         }
     }
 
-    /// Has the guest agents of the VMs with `guest_agent: online` bring vCPUs and DIMMs online: those that are offline
+    /// Has the guest agents that `guest_agent` allows bring vCPUs and DIMMs online: those that are offline
     /// in `snapshot`, and those that later changes plug. Does not wait.
     pub fn bring_online(&self, snapshot: &Snapshot, settings: &Settings) {
         self.onliner.follow(snapshot, settings);

@@ -7,7 +7,8 @@ use tokio::time::{Instant, sleep};
 
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
-use vm_autoscale_model::{Amount, Change, Method, Mib, Moment, OutcomeCause, VmId, VmView};
+use vm_autoscale_model::{Amount, Change, Method, Mib, Moment, OutcomeCause, VmId};
+use vm_autoscale_pve::online_vcpus::OnlineVcpus;
 use vm_autoscale_pve::process::QemuProcess;
 use vm_autoscale_pve::qmp;
 
@@ -68,15 +69,7 @@ pub(super) async fn guest_reaction(
     match (change.method, change.from, change.to) {
         _ if !change.grows() => GuestReaction::UsesAll,
         (Method::Vcpus, _, Amount::Cpu(to)) => {
-            let (files, vm) = (layout.clone(), change.vm);
-            let seen = read_process(vm, move || Ok(reaction_to_vcpus(&files, vm, to.ceil()))).await;
-            match seen {
-                // The kernel starts all vCPUs that it finds. The observer notices if it does not.
-                Ok(GuestReaction::UsesPart(_)) if is_booting(layout, vm).await => {
-                    GuestReaction::UsesAll
-                }
-                seen => seen.unwrap_or_else(GuestReaction::Unreported),
-            }
+            reaction_to_vcpus(layout, change.vm, to.ceil()).await
         }
         (Method::Dimm, Amount::Memory(from), Amount::Memory(to)) => {
             let plugged = to.saturating_sub(from);
@@ -106,42 +99,32 @@ pub(super) async fn check_process(layout: &Layout, vm: VmId) -> Result<(), Outco
     }
 }
 
-/// Whether `vm` was just started, and the balloon driver of its guest has not reported yet.
-async fn is_booting(layout: &Layout, vm: VmId) -> bool {
-    let files = layout.clone();
-    let uptime = read_process(vm, move || {
-        let process = QemuProcess::find(&files, vm).map_err(OutcomeCause::from_error)?;
-        let process = process.ok_or(OutcomeCause::ProcessEnded)?;
-        process.uptime().map_err(OutcomeCause::from_error)
-    });
-    if !uptime
-        .await
-        .is_ok_and(|uptime| uptime < VmView::LONGEST_BOOT)
-    {
-        return false;
-    }
-    let answers = qmp::query_guest_memory(&layout.qmp_socket(vm)).await;
-    let stats = answers.map(|answers| answers.guest_stats);
-    matches!(stats, Ok(Ok(Some(stats))) if stats.last_update.is_none())
-}
-
-/// The thread of a vCPU that the guest does not bring online never runs.
-fn reaction_to_vcpus(layout: &Layout, vm: VmId, plugged: u32) -> GuestReaction {
-    let threads = match QemuProcess::find(layout, vm) {
-        Ok(Some(process)) => process.vcpu_threads(),
-        Ok(None) => return GuestReaction::Unreported(OutcomeCause::ProcessEnded),
-        Err(e) => Err(e),
-    };
-    match threads {
-        Ok(threads) if threads.is_empty() => GuestReaction::Unreported(OutcomeCause::NoVcpuThreads),
-        Ok(threads) => {
-            let running = threads.iter().filter(|t| t.has_run()).count() as u32;
-            if running >= plugged {
-                return GuestReaction::UsesAll;
+/// Watches the threads of `vm` until all `plugged` vCPUs run, or the time is over.
+async fn reaction_to_vcpus(layout: &Layout, vm: VmId, plugged: u32) -> GuestReaction {
+    let began = Instant::now();
+    let mut online = OnlineVcpus::default();
+    loop {
+        let files = layout.clone();
+        let threads = read_process(vm, move || {
+            let process = QemuProcess::find(&files, vm).map_err(OutcomeCause::from_error)?;
+            let process = process.ok_or(OutcomeCause::ProcessEnded)?;
+            process.vcpu_threads().map_err(OutcomeCause::from_error)
+        });
+        let threads = match threads.await {
+            Ok(threads) if threads.is_empty() => {
+                return GuestReaction::Unreported(OutcomeCause::NoVcpuThreads);
             }
-            GuestReaction::UsesPart(OutcomeCause::VcpusOffline { plugged, running })
+            Ok(threads) => threads,
+            Err(why) => return GuestReaction::Unreported(why),
+        };
+        let running = threads.len() as u32 - online.count_offline(began.elapsed(), &threads);
+        if running >= plugged {
+            return GuestReaction::UsesAll;
         }
-        Err(e) => GuestReaction::Unreported(OutcomeCause::from_error(e)),
+        if began.elapsed() >= ONLINE_TIMEOUT {
+            return GuestReaction::UsesPart(OutcomeCause::VcpusOffline { plugged, running });
+        }
+        sleep(POLL_INTERVAL).await;
     }
 }
 

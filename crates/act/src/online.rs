@@ -1,4 +1,5 @@
-//! Brings vCPUs and DIMMs online through the guest agent, in VMs with `guest_agent: online`.
+//! Brings vCPUs and DIMMs online through the guest agent, in VMs with `guest_agent: online`. With `auto`, it does so
+//! only for the vCPUs that the agent has plugged into a prepared VM.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -6,9 +7,12 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use vm_autoscale_cluster::{Mounted, OwnedConfig};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::pools;
 use vm_autoscale_model::{
-    Change, GuestAgentUse, GuestKind, Method, Mib, Mode, Power, Resource, Selection, Settings,
-    Snapshot, VmId, lock,
+    Change, GuestAgentUse, GuestKind, Method, Mib, Mode, NodeName, Power, Resource, Selection,
+    Settings, Snapshot, VmId, lock,
 };
 use vm_autoscale_pve::guest_agent::{GuestAgentError, GuestAgents};
 
@@ -25,6 +29,8 @@ const AGAIN_AFTER: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone)]
 pub(super) struct Onliner {
     agents: GuestAgents,
+    files: Mounted,
+    node: NodeName,
     /// The VMs whose guest agent may be used now.
     allowed: Arc<Mutex<BTreeMap<VmId, Visits>>>,
 }
@@ -32,14 +38,20 @@ pub(super) struct Onliner {
 #[derive(Debug, Default)]
 struct Visits {
     last: Option<Instant>,
+    /// Whether the VM has `guest_agent: online`.
+    is_explicit: bool,
+    /// Whether the agent has plugged something. A plug back to the configured size leaves no value of the agent.
+    has_plugged: bool,
     /// Whether a failure is in the journal.
     has_failed: bool,
 }
 
 impl Onliner {
-    pub(super) fn new(agents: GuestAgents) -> Self {
+    pub(super) fn new(layout: &Layout, node: &NodeName) -> Self {
         Self {
-            agents,
+            agents: GuestAgents::new(layout.clone(), node.clone()),
+            files: Mounted::new(layout.clone()),
+            node: node.clone(),
             allowed: Arc::default(),
         }
     }
@@ -55,20 +67,27 @@ impl Onliner {
         let here = snapshot.vms.values().filter(|vm| vm.owner == snapshot.node);
         for vm in here.filter(|vm| vm.kind() == GuestKind::Qemu && vm.power == Power::Running) {
             let own = match settings.selection(&vm.candidate()) {
-                Selection::Managed(own) if own.guest_agent == GuestAgentUse::Online => own,
+                Selection::Managed(own) if own.guest_agent.onlines_vcpus() => own,
                 _ => continue,
             };
             let visits = allowed
                 .entry(vm.id)
                 .or_insert(before.remove(&vm.id).unwrap_or_default());
-            let is_auto = own.scheduled_at(snapshot.at, &settings.zone).settings.mode == Mode::Auto;
+            visits.is_explicit = own.guest_agent == GuestAgentUse::Online;
+            let is_auto =
+                || own.scheduled_at(snapshot.at, &settings.zone).settings.mode == Mode::Auto;
             let is_free = vm.lock.is_none() && vm.hold.is_none() && vm.running_changes.is_empty();
             let is_due = visits.last.is_none_or(|last| last.elapsed() >= AGAIN_AFTER);
             let offline = [
-                (vm.memory.offline > Some(Mib::ZERO)).then_some(Resource::Memory),
-                (vm.cpu.idle > 0).then_some(Resource::Cpu),
+                (visits.is_explicit && vm.memory.offline > Some(Mib::ZERO))
+                    .then_some(Resource::Memory),
+                (vm.cpu.idle > 0
+                    && (visits.is_explicit
+                        || visits.has_plugged
+                        || vm.set_by_agent.contains(&Method::Vcpus)))
+                .then_some(Resource::Cpu),
             ];
-            if is_auto && is_free && is_due && offline != [None, None] {
+            if is_free && is_due && offline != [None, None] && is_auto() {
                 visits.last = Some(Instant::now());
                 let now = offline
                     .into_iter()
@@ -82,21 +101,37 @@ impl Onliner {
     /// Brings online what `change` has plugged. Does not wait.
     pub(super) fn after(&self, change: &Change) {
         let plugs = change.grows() && matches!(change.method, Method::Vcpus | Method::Dimm);
-        if plugs && self.is_allowed(change.vm) {
+        if plugs && let Some(visits) = lock(&self.allowed).get_mut(&change.vm) {
+            visits.has_plugged = true;
             let steps = AFTER_PLUG.map(|pause| (pause, change.method.resource()));
             tokio::spawn(self.clone().visit(change.vm, steps.into()));
         }
     }
 
-    fn is_allowed(&self, vm: VmId) -> bool {
-        lock(&self.allowed).contains_key(&vm)
+    async fn is_allowed(&self, vm: VmId, resource: Resource) -> bool {
+        let Some(is_explicit) = lock(&self.allowed)
+            .get(&vm)
+            .map(|visits| visits.is_explicit)
+        else {
+            return false;
+        };
+        if is_explicit || resource != Resource::Cpu {
+            return is_explicit;
+        }
+        let files = self.files.clone();
+        let node = self.node.clone();
+        let is_prepared = pools::GUEST_AGENTS.run(move || {
+            OwnedConfig::read(&files, &node, vm)
+                .is_ok_and(|guest| guest.config.agent && guest.is_prepared_to_online(&files))
+        });
+        is_prepared.await.unwrap_or(false)
     }
 
     /// Brings each resource online after its pause.
     async fn visit(self, vm: VmId, steps: Vec<(Duration, Resource)>) {
         for (pause, resource) in steps {
             sleep(pause).await;
-            if !self.is_allowed(vm) {
+            if !self.is_allowed(vm, resource).await {
                 return;
             }
             match self.agents.bring_online(vm, resource).await {

@@ -122,6 +122,9 @@ fn learn_and_judge(
                 for resource in Resource::ALL {
                     let findings = evaluation.learn(vm, resource, learned);
                     let mut proposal = evaluation.judge(vm, resource, findings, learned);
+                    if resource == Resource::Cpu {
+                        evaluation.allow_for_offline_vcpus(vm, &mut proposal, learned);
+                    }
                     proposal.priority = evaluation.vm_settings().priority;
                     proposal.is_automatic = evaluation.vm_settings().mode == Mode::Auto;
                     if resource == Resource::Memory && vm.owner == snapshot.node {

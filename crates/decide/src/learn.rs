@@ -84,6 +84,9 @@ impl Evaluation<'_> {
             learned.keep_memory(vm.id, *until);
         }
         let state = learned.state_mut(vm.id, resource);
+        if resource == Resource::Cpu {
+            state.offline_vcpus.record_reading(vm, self.now);
+        }
         let measured = self.record_usage(vm, &methods, state);
         Ok(Findings { methods, measured })
     }

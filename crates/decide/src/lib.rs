@@ -22,6 +22,7 @@ mod memory_trace;
 mod methods;
 mod node_capacity;
 mod node_memory;
+mod offline_vcpus;
 mod outlook;
 mod overcommit;
 mod page_cache;

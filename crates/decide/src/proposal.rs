@@ -98,6 +98,7 @@ impl Proposal {
             recommended: None,
             reason,
             misses_own_size: false,
+            leaves_vcpus_offline: false,
             outlook: None,
             peaks: Vec::new(),
             windows: Vec::new(),

@@ -78,7 +78,9 @@ fn vcpus(vm: &VmView) -> MethodState {
         stops: Stops::Every(Cores::whole(1).into()),
         grow_at_most: None,
         shrink_at_most: None,
-        no_grow: (running < plugged).then_some(Reason::GuestIgnores { plugged, running }),
+        no_grow: (running < plugged)
+            .then_some(Reason::GuestIgnores { plugged, running })
+            .or(cpu.is_booting.then_some(Reason::Booting)),
         no_shrink: (!vm.can.vcpus.shrinks()).then(|| Reason::from(MethodObstacle::KeepsVcpus)),
     }
 }

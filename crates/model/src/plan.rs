@@ -205,6 +205,9 @@ pub struct Verdict {
     /// Whether the agent has made the guest smaller than its configured size, and the guest needs more or cannot be measured.
     #[serde(skip)]
     pub misses_own_size: bool,
+    /// Whether the guest has ignored the last vCPUs that the agent plugged.
+    #[serde(skip)]
+    pub leaves_vcpus_offline: bool,
     /// The next steps of the policy; `None` if the policy did not run or does not predict them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outlook: Option<Outlook>,

@@ -28,6 +28,8 @@ pub enum Problem {
     KeptSmall(VmId, Resource),
     /// A resource of a VM cannot be measured or changed.
     Unmeasured(VmId, Resource),
+    /// A guest does not bring plugged vCPUs online.
+    OfflineVcpus(VmId),
     /// A VM cannot be read, or its settings are invalid.
     Unreadable(VmId),
     /// The policy program of a VM does not answer.
@@ -104,6 +106,7 @@ impl fmt::Display for Problem {
             }
             Self::Unmeasured(vm, resource) => write!(f, "vm-{vm}-{}-unmeasured", resource.key()),
             Self::KeptSmall(vm, resource) => write!(f, "vm-{vm}-{}-reduced", resource.key()),
+            Self::OfflineVcpus(vm) => write!(f, "vm-{vm}-cpu-offline"),
             Self::Unreadable(vm) => write!(f, "vm-{vm}-unreadable"),
             Self::Program(vm) => write!(f, "vm-{vm}-program"),
             Self::Failover(FailoverRisk::Memory) => f.write_str("failover"),
@@ -137,6 +140,7 @@ impl Problem {
             | Self::KeptSmall(_, resource)
             | Self::Unmeasured(_, resource)
             | Self::ChangeBlocked(_, resource) => Some(*resource),
+            Self::OfflineVcpus(_) => Some(Resource::Cpu),
             Self::Quorum
             | Self::Unreadable(_)
             | Self::Program(_)
@@ -181,6 +185,7 @@ impl Problem {
             ["vm", id, key, "failover"] => Some(Self::NoFailoverFit(vm(id)?, resource(key)?)),
             ["vm", id, key, "unmeasured"] => Some(Self::Unmeasured(vm(id)?, resource(key)?)),
             ["vm", id, key, "reduced"] => Some(Self::KeptSmall(vm(id)?, resource(key)?)),
+            ["vm", id, "cpu", "offline"] => Some(Self::OfflineVcpus(vm(id)?)),
             ["vm", id, "unreadable"] => Some(Self::Unreadable(vm(id)?)),
             ["vm", id, "program"] => Some(Self::Program(vm(id)?)),
             ["vm", id, "killed"] => Some(Self::Killed(Some(vm(id)?))),
@@ -232,6 +237,7 @@ mod tests {
             (Problem::Unreadable(vm), "vm-101-unreadable"),
             (Problem::Program(vm), "vm-101-program"),
             (Problem::Killed(Some(vm)), "vm-101-killed"),
+            (Problem::OfflineVcpus(vm), "vm-101-cpu-offline"),
             (Problem::NextStart(vm), "vm-101-start"),
             (Problem::Rightsized(vm), "vm-101-rightsized"),
             (Problem::Killed(None), "oom-kill"),

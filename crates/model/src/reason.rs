@@ -223,7 +223,9 @@ pub enum Reason {
         /// The confirmed usage.
         seen: Amount,
     },
-    /// The guest has vCPUs that it did not bring online, so it gets no more.
+    /// The guest boots, and gets no further vCPUs for that.
+    Booting,
+    /// The guest did not bring plugged vCPUs online, so it gets no more for now.
     GuestIgnores {
         /// The number of plugged vCPUs.
         plugged: u32,

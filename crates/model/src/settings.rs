@@ -112,7 +112,7 @@ pub struct VmSettings {
     #[serde(skip_serializing_if = "Shrink::is_auto")]
     pub shrink: Shrink,
     /// The use of the QEMU guest agent.
-    #[serde(skip_serializing_if = "GuestAgentUse::is_off")]
+    #[serde(skip_serializing_if = "GuestAgentUse::is_auto")]
     pub guest_agent: GuestAgentUse,
     /// The time before the first shrink.
     pub watch_first: Duration,

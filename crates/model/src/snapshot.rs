@@ -269,6 +269,9 @@ pub struct CpuView {
     pub vcpus: Reading<u32>,
     /// The plugged vCPUs that the guest has not brought online.
     pub idle: u32,
+    /// Whether the guest boots, so that its usage says nothing about its need.
+    #[serde(skip)]
+    pub is_booting: bool,
     /// The CPU limit of the control group; `None` means no limit.
     pub limit: Reading<Option<Cores>>,
     /// The usage since the previous tick.

@@ -1,5 +1,6 @@
 //! The state of one VM between ticks: its counters, the last answers of QEMU, and the view that is made from them.
 
+mod boot;
 pub(super) mod cache_misses;
 mod cpu;
 mod memory;
@@ -16,6 +17,7 @@ use vm_autoscale_model::{
     NodeName, Power, Reading, RunPhase, Source, VmId, VmView,
 };
 use vm_autoscale_pve::ladder::DimmLimits;
+use vm_autoscale_pve::online_vcpus::OnlineVcpus;
 use vm_autoscale_pve::process::VcpuThread;
 use vm_autoscale_pve::qmp::{Answers, Questions, Status};
 use vm_autoscale_pve::{GuestResources, Running, TargetSize, VmConfig, capabilities};
@@ -30,6 +32,8 @@ use super::reader::{CpuTime, ProcessNumbers};
 #[derive(Debug, Default)]
 pub(super) struct VmTracker {
     meter: CpuMeter,
+    online: OnlineVcpus,
+    boot: boot::Boot,
     tracker: StatsTracker,
     peak: memory::Peak,
     spikes: spike::Spikes,
@@ -278,8 +282,8 @@ impl VmTracker {
             Err(why) => Reading::unknown(why),
         };
         self.fill_cpu(point, process, time, &mut view.cpu);
-        self.allow_for_start(view.uptime.get(), &mut view.cpu);
         self.fill_memory(point, &process.slow, config, &mut view.memory);
+        self.allow_for_start(&mut view);
         view.memory.touched = memory::touched(config, &process.slow, &view.memory.resident);
         let touched = view.memory.touched.get();
         let largest = touched.map(|touched| self.peak.largest_reading(point.at, touched));
@@ -297,13 +301,28 @@ impl VmTracker {
         view
     }
 
-    /// Removes the readings in `cpu` that show only that QEMU or the guest is still starting.
-    fn allow_for_start(&self, uptime: Option<Duration>, cpu: &mut CpuView) {
-        let uptime = uptime.unwrap_or_default();
-        let stats = self.answers().map(|(_, answers)| &answers.guest_stats);
-        // The kernel starts its vCPUs before its balloon driver.
-        let has_reported = matches!(stats, Ok(Ok(Some(stats))) if stats.last_update.is_some());
-        if uptime < BOOT || (uptime < VmView::LONGEST_BOOT && !has_reported) {
+    /// Notes whether the guest boots, and removes the CPU readings that show only that QEMU or the guest is still starting.
+    fn allow_for_start(&mut self, view: &mut VmView) {
+        let uptime = view.uptime.get().unwrap_or_default();
+        let has_reported = match self.answers().map(|(_, answers)| &answers.guest_stats) {
+            Ok(Ok(Some(stats))) => Some(stats.last_update.is_some()),
+            _ => None,
+        };
+        let cpu = &mut view.cpu;
+        cpu.is_booting = view.uptime.get().is_some()
+            && self.boot.follow(boot::BootReading {
+                uptime,
+                resumed: view.resumed,
+                has_reported,
+                balloon: view.memory.balloon.actual.get(),
+                is_busy: cpu
+                    .usage
+                    .value()
+                    .is_none_or(|usage| usage.mean >= boot::BUSY),
+            });
+        // The kernel starts its vCPUs before its balloon driver. The threads of a migrated VM are new, too.
+        let may_be_unstarted = uptime < VmView::LONGEST_BOOT && has_reported != Some(true);
+        if cpu.is_booting || uptime < BOOT || may_be_unstarted {
             cpu.idle = 0;
         }
         // QEMU writes its pid file before it creates the threads, one after the other.
@@ -400,6 +419,7 @@ pub(super) fn unmeasured_view(
             configured: config.plugged_vcpus(),
             vcpus: Reading::unknown(unknown),
             idle: 0,
+            is_booting: false,
             limit: Reading::unknown(unknown),
             usage: Reading::unknown(unknown),
         },

@@ -41,7 +41,7 @@ const LOCK_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GuestAgentError {
     /// See [`has_guest_agent`].
-    #[error("the guest agent is used only in a VM with `agent: 1` and `ostype: l26`")]
+    #[error("the guest agent is used only in a Linux VM with `agent: 1`")]
     Unsuitable,
     /// Proxmox VE works on the VM.
     #[error("the guest agent is not asked while the VM is locked")]
@@ -71,9 +71,9 @@ impl GuestAgentError {
     }
 }
 
-/// Whether `config` is that of a Linux VM with a guest agent.
+/// Whether `config` is that of a VM with a guest agent that runs Linux, or may do so.
 pub fn has_guest_agent(config: &VmConfig) -> bool {
-    config.agent && config.ostype == "l26"
+    config.agent && (config.is_linux() || config.has_unknown_system())
 }
 
 /// The guest agents of a node. Clones share the list of those that do not answer.

@@ -21,6 +21,7 @@ pub mod launch;
 mod node_name;
 pub mod nodes;
 mod notes;
+pub mod online_vcpus;
 pub mod pmxcfs;
 mod pressure_alarm;
 pub mod probe;

@@ -432,6 +432,10 @@ impl ProblemTracker {
 
         // Problems that the decisions reveal.
         for verdict in &plan.verdicts {
+            if verdict.leaves_vcpus_offline {
+                let why = present::offline_vcpus(verdict.vm);
+                degraded(Problem::OfflineVcpus(verdict.vm), vm_ref(verdict.vm), why);
+            }
             if let Some(why) = present::kept_small(kind(verdict.vm), verdict) {
                 degraded(
                     Problem::KeptSmall(verdict.vm, verdict.resource),
@@ -483,7 +487,7 @@ fn report_delay(problem: &Problem) -> Duration {
     match problem {
         // The parts that report the last two problems have already waited.
         Problem::Quorum | Problem::Pause | Problem::History | Problem::PveApi => Duration::ZERO,
-        Problem::Killed(_) | Problem::Rightsized(_) => Duration::ZERO,
+        Problem::Killed(_) | Problem::Rightsized(_) | Problem::OfflineVcpus(_) => Duration::ZERO,
         Problem::Unmeasured(..) | Problem::Unreadable(_) => UNMEASURED,
         Problem::KeptSmall(..) => KEPT_SMALL,
         _ => SUSTAINED,

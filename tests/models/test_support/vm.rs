@@ -7,7 +7,8 @@ use super::scenario::{Curve, GuestSpec, Load, MonitorState, VmSpec};
 /// The description of a VM: its configuration file, its load and its guest.
 ///
 /// The default is a well-prepared VM: 4 cores, of which 1 is plugged; 4 GiB, which the balloon can reduce to 1 GiB;
-/// hotplug of CPU and memory; NUMA; the tag `autoscale`; and an idle Linux guest.
+/// hotplug of CPU and memory; NUMA; the tag `autoscale`; and an idle Linux guest with a udev rule for vCPUs.
+/// [`Vm::stock`] is a VM that nobody has adapted.
 #[derive(Debug, Clone)]
 pub struct Vm {
     id: u32,
@@ -36,6 +37,18 @@ impl Vm {
             .vcpus(1)
             .memory(4096)
             .balloon(1024)
+            .guest(|guest| {
+                guest.onlines_vcpus = true;
+                guest.guest_agent = false;
+            })
+    }
+
+    /// An unmanaged VM of 2 cores and 4 GiB as the wizard of Proxmox VE creates it, with a stock Debian and its guest agent.
+    pub fn stock(id: u32) -> Self {
+        let vm = Self::new(id).without_hotplug().without("balloon").tags("");
+        vm.cores(2)
+            .set("agent", 1)
+            .guest(|guest| *guest = GuestSpec::default())
     }
 
     /// Sets an option of the active configuration.

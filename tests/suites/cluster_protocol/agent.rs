@@ -289,6 +289,7 @@ pub(crate) fn view(
                 Reading::known(g.vcpus, now, Source::Qemu)
             }),
             idle: 0,
+            is_booting: false,
             limit: Reading::known(None, now, Source::Cgroup),
             usage: guest.map_or(Reading::unknown(unknown), |g| known(g.uses)),
         },

@@ -1,4 +1,4 @@
-//! Tests with a real QEMU and a real Linux: with KVM if /dev/kvm can be opened, otherwise in software emulation.
+//! Tests with a real QEMU and a real Linux: in software emulation, or with KVM if `VM_AUTOSCALE_KVM` is set.
 //!
 //! Ignored unless asked for (`cargo test --workspace --test real_guests -- --ignored`): they need QEMU, busybox, cpio and a kernel, and fail
 //! without. For the kernel, unpack Debian's linux-image-cloud-amd64 into `target/guest`. They want a machine of their own.

@@ -57,6 +57,7 @@ pub(super) fn cpu(resource: Resource, method: Option<Method>, grid: Grid, start:
         configured: vcpus.ceil(),
         vcpus: trace_reading(vcpus.ceil(), now),
         idle: 0,
+        is_booting: false,
         limit: trace_reading(by_cpu_limit.then_some(start), now),
         usage: Reading::unknown("not simulated"),
     }

@@ -98,6 +98,8 @@ fn has_worked(done: &ChangeResult) -> bool {
         _ if done.outcome.is_on_course() => true,
         // No DIMM is plugged while one is offline. A back-off would only delay a guest that brings them online late.
         Outcome::Partial(OutcomeCause::MemoryOffline { online, .. }) => online == Mib::ZERO,
+        // Such a plug has its own waiting time: see `offline_vcpus`.
+        Outcome::Partial(OutcomeCause::VcpusOffline { .. }) => true,
         // The agent raises the memory limit of a container in the kernel, even while `pct set` fails.
         Outcome::Partial(_) => {
             change.method == Method::Limit && change.grows() && done.now.get() == Some(change.to)

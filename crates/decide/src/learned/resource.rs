@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::kills::Kills;
 use crate::memory_trace::MemoryTrace;
+use crate::offline_vcpus::OfflineVcpus;
 use vm_autoscale_model::{Caps, ChangeResult, MOST_CHANGES, Moment, Outcome, Per, PolicyKind};
 
 use crate::policy;
@@ -56,6 +57,9 @@ pub(crate) struct ResourceLearned {
     /// The OOM kills in the guest. `None` for CPU.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) kills: Option<Kills>,
+    /// The vCPUs that the guest has left offline. Empty for memory.
+    #[serde(default, skip_serializing_if = "OfflineVcpus::is_empty")]
+    pub(crate) offline_vcpus: OfflineVcpus,
     /// The recent sizes of the guest's memory.
     #[serde(skip)]
     pub(crate) trace: MemoryTrace,
@@ -201,6 +205,7 @@ impl ResourceLearned {
     pub(super) fn record_change(&mut self, done: &ChangeResult) {
         let skips = self.skipped.take().map_or(0, |(in_a_row, _)| in_a_row);
         self.trace.record_change(done);
+        self.offline_vcpus.record_change(done);
         if done.outcome.moved() {
             self.last_change = Some(done.at);
             self.reset_readings();

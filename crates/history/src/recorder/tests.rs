@@ -52,6 +52,7 @@ fn decision(after: Duration, cpu: Option<f64>, memory: Option<f64>) -> (Snapshot
             recommended: None,
             reason: Reason::Fits,
             misses_own_size: false,
+            leaves_vcpus_offline: false,
             outlook: None,
             peaks: Vec::new(),
             windows: Vec::new(),

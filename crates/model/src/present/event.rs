@@ -230,6 +230,7 @@ impl Problem {
             Self::KeptSmall(_, resource) => format!("does not get its configured {resource} back"),
             Self::Unmeasured(_, resource) => format!("{resource} cannot be measured or changed"),
             Self::Unreadable(_) => "settings are unreadable or invalid".to_owned(),
+            Self::OfflineVcpus(_) => "leaves new vCPUs offline".to_owned(),
             Self::Program(_) => "the policy program does not answer".to_owned(),
             Self::Failover(FailoverRisk::Memory) => "too little memory for a failover".to_owned(),
             Self::Failover(FailoverRisk::Quorum) => "no quorum if a node fails".to_owned(),
@@ -282,6 +283,7 @@ fn solved(problem: &Problem, guest: &str) -> String {
         Problem::ChangeBlocked(_, resource) => {
             format!("the {guest}'s {resource} can be changed again")
         }
+        Problem::OfflineVcpus(_) => "the guest has no offline vCPUs".to_owned(),
         Problem::NextStart(_) => "the options of the VM no longer contradict each other".to_owned(),
         Problem::Rightsized(_) => format!("the {guest} is no longer starved at its reduced size"),
         Problem::Killed(_) => "the OOM kill is no longer recent".to_owned(),

@@ -16,6 +16,7 @@ mod reason;
 mod release_warning;
 mod rule;
 mod text;
+mod vcpus;
 
 pub use advice::advice;
 pub use full_node::resting_rule;
@@ -29,3 +30,4 @@ pub use problem::{
 pub use reason::Tone;
 pub use rule::{adaptive_rule, cache_rule};
 pub use text::{counted, span};
+pub use vcpus::{ADD_UDEV_RULE, CPU_LIMIT_COSTS, cpu_limit_offer, offline_vcpus};

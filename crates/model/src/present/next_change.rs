@@ -91,6 +91,7 @@ impl Reason {
             Self::UnconfirmedNeed { .. } => {
                 format!("the guest writes to the memory that it reports as needed; `memory.min` sets a minimum size for the {guest}")
             }
+            Self::Booting => "the boot has ended".to_owned(),
             Self::GuestIgnores { .. } => "the guest brings its vCPUs online".to_owned(),
 
             // Blocked.

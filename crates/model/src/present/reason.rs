@@ -187,12 +187,12 @@ impl Reason {
                 "the guest reports a need of {reports}, but the node sees only {seen} in use; the {guest} does not grow for \
                  memory that may only be reserved"
             ),
+            Self::Booting => "the guest is booting, which is no reason for more vCPUs".to_owned(),
             Self::GuestIgnores { plugged, running } => format!(
-                "the {guest} has {plugged} vCPUs but the guest runs on {running}: the guest does not bring hot-plugged vCPUs \
-                 online (add a udev rule in the guest, or set guest_agent: online)"
+                "the {guest} got {plugged} vCPUs but the guest runs on {running}: the guest does not bring hot-plugged vCPUs online"
             ),
 
-            // Blocked.
+// Blocked.
             Self::InProgress => "an earlier change is still in progress".to_owned(),
             Self::WaitsForSlot => {
                 "the agent is changing other VMs and decides again when one of these changes has finished".to_owned()
@@ -327,6 +327,7 @@ impl Reason {
             Self::GrowthDelayed { .. } => (Tone::Waits, "scale-up delayed"),
             Self::FirstLowReading => (Tone::Calm, "rechecking"),
             Self::OneThread { .. } => (Tone::Calm, "one thread"),
+            Self::Booting => (Tone::Calm, "booting"),
             Self::GuestIgnores { .. } => (Tone::Stuck, "vCPUs offline"),
 
             // Blocked.

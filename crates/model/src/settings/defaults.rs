@@ -78,7 +78,7 @@ impl Default for VmSettings {
             },
             shrink: Shrink::Auto,
             relative: crate::RelativeLimits::default(),
-            guest_agent: GuestAgentUse::Off,
+            guest_agent: GuestAgentUse::Auto,
             has_own_cpu_max: false,
             watch_first: Duration::from_secs(3600),
             hand_hold: Duration::from_secs(3600),

@@ -8,6 +8,8 @@ use serde::Serialize;
 #[derive(strum::IntoStaticStr, strum::VariantArray)]
 #[strum(serialize_all = "snake_case")]
 pub enum GuestAgentUse {
+    /// Bring plugged vCPUs online in a VM whose preparation has announced that, and nothing else.
+    Auto,
     /// None.
     Off,
     /// Read the memory need of a VM without balloon statistics.
@@ -17,9 +19,18 @@ pub enum GuestAgentUse {
 }
 
 impl GuestAgentUse {
-    /// Whether the guest agent is not used. This default is not serialised, so that the digest of the settings equals
-    /// that of a node whose release lacks the key.
-    pub fn is_off(&self) -> bool {
-        *self == Self::Off
+    /// The default is not serialised, so that the digest of the settings equals that of a node whose release lacks the key.
+    pub(super) fn is_auto(&self) -> bool {
+        *self == Self::Auto
+    }
+
+    /// Whether the agent may read the memory need.
+    pub fn reads(self) -> bool {
+        matches!(self, Self::Read | Self::Online)
+    }
+
+    /// Whether the agent may bring the vCPUs of a prepared VM online.
+    pub fn onlines_vcpus(self) -> bool {
+        matches!(self, Self::Auto | Self::Online)
     }
 }

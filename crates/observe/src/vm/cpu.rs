@@ -30,7 +30,7 @@ impl VmTracker {
         cpu: &mut CpuView,
     ) {
         let threads = &process.threads;
-        cpu.idle = threads.iter().filter(|thread| !thread.has_run()).count() as u32;
+        cpu.idle = self.online.count_offline(time.at, threads);
         cpu.vcpus = match (threads.len() as u32, self.answers()) {
             // Counting the vCPU threads needs no query to the monitor.
             (n @ 1.., _) => Reading::known(n, point.own_time(process.slow.at), Source::Proc),

@@ -65,6 +65,9 @@ pub(super) fn absence(
             | Reason::WaitsForSlot
             | Reason::CoolingDown { .. },
         ) => Absence::Hidden,
+        Some(Reason::Unmeasured { .. }) if matches!(problem, Problem::OfflineVcpus(_)) => {
+            Absence::Hidden
+        }
         // The VM still has no method.
         Some(Reason::AtMax { .. }) if verdict.is_some_and(|verdict| verdict.method.is_none()) => {
             Absence::Hidden

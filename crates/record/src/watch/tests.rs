@@ -42,6 +42,7 @@ impl Life {
             recommended: None,
             reason: reason.clone(),
             misses_own_size: false,
+            leaves_vcpus_offline: false,
             outlook: None,
             peaks: Vec::new(),
             windows: Vec::new(),

@@ -12,6 +12,7 @@ mod control;
 mod cpu;
 mod files;
 mod guest;
+mod guest_agent;
 mod host;
 pub mod kept_open;
 pub(crate) mod layout;
@@ -148,6 +149,11 @@ fn attend_sockets(shared: &Rc<Shared>) -> Result<()> {
     for (id, path) in missing {
         let handle = qmp::serve(shared, id, &path)?;
         shared.0.borrow_mut().keep_socket(id, handle);
+    }
+    let missing = shared.0.borrow().missing_guest_agents();
+    for (id, path) in missing {
+        let handle = guest_agent::serve(shared, id, &path)?;
+        shared.0.borrow_mut().guest_agents.insert(id, handle);
     }
     Ok(())
 }

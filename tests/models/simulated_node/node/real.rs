@@ -293,7 +293,8 @@ fn arguments(
         true => "multi",
         false => "single",
     };
-    let kvm = fs::File::options().read(true).write(true).open("/dev/kvm");
+    // On some machines, /dev/kvm opens but boots no guest.
+    let kvm = std::env::var_os("VM_AUTOSCALE_KVM");
     let accelerator = kvm.map_or(format!("tcg,thread={threads}"), |_| "kvm".to_owned());
     let mut words: Vec<String> = [
         "-name",

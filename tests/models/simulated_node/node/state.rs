@@ -52,6 +52,8 @@ pub(crate) struct Node {
     pub(crate) clock_ahead_s: i64,
     pub(crate) commands: u64,
     sockets: BTreeMap<u32, AbortHandle>,
+    /// The tasks that serve the sockets of the guest agents.
+    pub(crate) guest_agents: BTreeMap<u32, AbortHandle>,
     pub(crate) registry: Registry,
     pub(crate) host: Host,
     /// The VMs that the OOM killer has ended, in their order.
@@ -86,6 +88,7 @@ impl Node {
             clock_ahead_s: 0,
             commands: 0,
             sockets: BTreeMap::new(),
+            guest_agents: BTreeMap::new(),
             registry: Registry::default(),
             host: Host::new(&scenario.node, UP_ALREADY),
             killed: Vec::new(),
@@ -258,6 +261,10 @@ impl Node {
         if let Some(handle) = self.sockets.remove(&id) {
             handle.abort();
         }
+        if let Some(handle) = self.guest_agents.remove(&id) {
+            handle.abort();
+            std::fs::remove_file(self.layout.runtime(id, "qga")).ok();
+        }
         if let Some(vm) = self.vms.remove(&id) {
             files::vanish(&self.layout, &vm);
         }
@@ -292,6 +299,17 @@ impl Node {
             }
         }
         missing
+    }
+
+    /// The sockets of guest agents that nothing serves yet.
+    pub(crate) fn missing_guest_agents(&self) -> Vec<(u32, PathBuf)> {
+        let missing = self
+            .vms
+            .values()
+            .filter(|vm| vm.has_guest_agent && !self.guest_agents.contains_key(&vm.id));
+        missing
+            .map(|vm| (vm.id, self.layout.runtime(vm.id, "qga")))
+            .collect()
     }
 
     /// Stores the task that serves a socket.

@@ -78,6 +78,8 @@ pub(crate) struct Vm {
     pub(crate) machine: Machine,
     /// The guest.
     pub(crate) guest: Guest,
+    /// Whether QEMU has the port for a guest agent, and the guest has the program.
+    pub(crate) has_guest_agent: bool,
     /// The demand of the guest.
     pub(crate) demand: Demand,
     /// The start of the demand, in seconds of the node.
@@ -163,6 +165,12 @@ impl Vm {
             demand_since: now,
             monitor: MonitorState::Answers,
             events: Vec::new(),
+            has_guest_agent: habits.guest.guest_agent
+                && config.get("agent").is_some_and(|agent| {
+                    agent
+                        .split(',')
+                        .any(|part| matches!(part, "1" | "enabled=1"))
+                }),
             quitting: false,
             quota: ContainerCpuLimit::default(),
             cpu_stat: CpuStat::default(),

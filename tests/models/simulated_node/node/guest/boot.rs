@@ -79,7 +79,7 @@ impl Guest {
     }
 
     /// Whether the kernel reacts to its devices.
-    pub(super) fn is_awake(&self) -> bool {
+    pub(crate) fn is_awake(&self) -> bool {
         matches!(self.phase, Phase::Starting { .. } | Phase::Running)
     }
 

@@ -219,8 +219,10 @@ impl Default for VmSpec {
 #[serde(default, deny_unknown_fields)]
 pub struct GuestSpec {
     /// Whether the guest brings plugged vCPUs online, through a udev rule or the kernel. If not, their threads never
-    /// run.
+    /// run. Debian, Ubuntu, Fedora and Alpine do not.
     pub onlines_vcpus: bool,
+    /// Whether qemu-guest-agent is installed. The VM also needs `agent: 1`.
+    pub guest_agent: bool,
     /// Whether the guest releases vCPUs.
     pub releases_vcpus: bool,
     /// The seconds until the guest reacts to the plug or unplug of a vCPU.
@@ -256,10 +258,11 @@ pub struct GuestSpec {
 }
 
 impl Default for GuestSpec {
-    /// A current Linux cloud image without faults. Its speeds are estimates for KVM, of which there is no recording.
+    /// A stock Debian 13 without faults. Its speeds are estimates for KVM, of which there is no recording.
     fn default() -> Self {
         Self {
-            onlines_vcpus: true,
+            onlines_vcpus: false,
+            guest_agent: true,
             releases_vcpus: true,
             vcpu_delay_s: 0.2,
             onlines_memory: true,

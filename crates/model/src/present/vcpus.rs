@@ -1,0 +1,26 @@
+//! The ways in which a guest comes to use added CPU.
+
+use crate::VmId;
+
+/// The line for a root shell in the guest that makes Linux bring plugged vCPUs online (pve-docs: qm.adoc: vCPU hot-plug).
+pub const ADD_UDEV_RULE: &str = r#"echo 'SUBSYSTEM=="cpu",ACTION=="add",ATTR{online}=="0",ATTR{online}="1"' >/etc/udev/rules.d/80-cpu.rules"#;
+
+/// The disadvantages of `cpu.method: cpulimit`.
+pub const CPU_LIMIT_COSTS: &str =
+    "the guest sees all cores and is throttled to its CPU limit, and licences can count all cores";
+
+/// The offer of `cpu.method: cpulimit` for `vm`, without a capital letter or a full stop.
+pub fn cpu_limit_offer(vm: VmId) -> String {
+    format!(
+        "`vm-autoscale manage {vm} --prepare --cpu-method cpulimit` needs nothing in the guest, but {CPU_LIMIT_COSTS}"
+    )
+}
+
+/// The problem of a guest that has ignored plugged vCPUs.
+pub fn offline_vcpus(vm: VmId) -> String {
+    format!(
+        "the guest leaves new vCPUs offline, so it gets no more CPU; the agent tries again later. Run this in the guest: \
+         `{ADD_UDEV_RULE}`. Alternatively, {}",
+        cpu_limit_offer(vm)
+    )
+}
