@@ -107,6 +107,11 @@ profiles:
     # throttles, grows nevertheless.
     hand_hold: 1h
 
+    # Whether the agent sets the options that a VM needs to reach its limits, as "vm-autoscale manage --prepare" does. They take
+    # effect with the next power cycle ("qm reboot"). The agent does this once for each range, and only with "mode: auto".
+    # In a container, "cores" then follows cpu.max.
+    prepare: false
+
     # The use of the QEMU guest agent in a Linux VM with "agent: 1". It starts no program in the guest.
     # auto    bring plugged vCPUs online in a VM that was prepared with version 0.5.0 or later, and nothing else
     # off     none

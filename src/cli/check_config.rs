@@ -11,7 +11,9 @@ use serde::Serialize;
 use super::output::OutputFormat;
 use super::status::read_state;
 use super::{CommandResult, Exit, block_on, ended, etc_pve, print_stderr};
-use crate::diagnose::{TaggedGuest, exceeded_maximums, missing_secrets, unused_vmids};
+use crate::diagnose::{
+    TaggedGuest, exceeded_maximums, guest_ranges, missing_secrets, unused_vmids,
+};
 use text::{
     print_faults, print_findings, print_heading, print_summary, print_table, print_windows,
 };
@@ -22,7 +24,7 @@ use vm_autoscale_config::{
 use vm_autoscale_host::clock;
 use vm_autoscale_host::file::read_text;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{Viewer, VmId};
+use vm_autoscale_model::{ScalingRange, Viewer, VmId};
 use vm_autoscale_notify as notify;
 
 /// Check the configuration file and show the active settings.
@@ -82,6 +84,9 @@ pub(super) struct ConfigReport<'a> {
     /// The windows of one VM.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     windows: Vec<EffectiveWindow>,
+    /// The requested and the reachable ranges of one guest of this node.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    ranges: Vec<ScalingRange>,
     /// The settings of the cluster that were checked together with the file.
     #[serde(skip_serializing_if = "Option::is_none")]
     cluster: Option<ClusterFile<'a>>,
@@ -154,13 +159,25 @@ pub(super) fn command(args: &CheckConfig, layout: &Layout, format: OutputFormat)
         Ok(()) => {
             // On standard error, so that programs can parse standard output.
             for note in unused_vmids(layout, &loaded.settings) {
-                print_stderr(format_args!("note: {note}"));
+                print_stderr(format_args!("warning: {note}"));
             }
-            let exceeded = exceeded_maximums(layout, loaded, read_state(layout).ok());
-            let exceeded = block_on(exceeded).unwrap_or_default();
-            let guest = args
-                .vm
-                .and_then(|vm| TaggedGuest::read(layout, &loaded.settings, vm));
+            let state = read_state(layout).ok();
+            let exceeded =
+                block_on(exceeded_maximums(layout, loaded, state.clone())).unwrap_or_default();
+            let guest = args.vm.and_then(|vm| {
+                let mut guest = TaggedGuest::read(layout, &loaded.settings, vm)?;
+                if args.profile.is_none()
+                    && args
+                        .viewer
+                        .as_ref()
+                        .is_none_or(|viewer| viewer.sees_guest(vm))
+                {
+                    guest.ranges =
+                        block_on(guest_ranges(layout, &loaded.settings, state.as_ref(), vm))
+                            .unwrap_or_default();
+                }
+                Some(guest)
+            });
             OnNode {
                 warnings: [missing_secrets(loaded), exceeded].concat(),
                 guest: guest.unwrap_or_default(),
@@ -260,6 +277,7 @@ fn check(
                 warnings: Vec::new(),
                 effective: Vec::new(),
                 windows: Vec::new(),
+                ranges: Vec::new(),
                 cluster: cluster.map(ClusterFile::new),
             };
             if let Some(viewer) = &args.viewer {
@@ -308,6 +326,7 @@ fn usable(
         warnings: loaded.warnings.clone(),
         effective,
         windows,
+        ranges: guest.ranges.clone(),
         cluster: cluster.map(ClusterFile::new),
     };
     if let Some(viewer) = &args.viewer {

@@ -6,13 +6,12 @@ use std::collections::BTreeMap;
 
 use super::output::OutputFormat;
 use super::prepare::text::command_for_each;
-use super::prospect::Prospect;
 use super::status::read_state;
 use super::{CommandResult, block_on, print_stderr, rights, show, words};
 use crate::diagnose::{DoctorReport, Gain, Scaling, Summary, VmFindings};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::present::counted;
-use vm_autoscale_model::{Amount, Capability, Method, NodeName, Subject, Viewer, VmId};
+use vm_autoscale_model::{Amount, Capability, Gap, Method, NodeName, Subject, Viewer, VmId};
 
 /// The largest number of guests whose methods are listed. More of them would bury the findings.
 const IN_DETAIL: usize = 4;
@@ -121,7 +120,12 @@ fn findings(vm: &VmFindings) -> String {
 /// The changes that a guest can expect, its methods, and its findings.
 fn in_detail(vm: &VmFindings) -> String {
     let mut text = heading(vm);
-    text.extend(Prospect::of(vm).map(|prospect| prospect.lines()));
+    // The other ranges are among the findings.
+    let ranges = vm
+        .ranges
+        .iter()
+        .filter(|range| !range.needs_attention || range.gap == Some(Gap::OfflineVcpus));
+    text.extend(ranges.map(|range| format!("  {}\n", range.text)));
     if let (Some(found), Some(scaling)) = (&vm.found, &vm.scaling) {
         text += "  What Proxmox VE can change while the guest runs:\n";
         for (method, can) in found.can.methods() {

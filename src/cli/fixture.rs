@@ -57,6 +57,7 @@ fn vm(number: u32, name: &str) -> VmState {
         pending: Vec::new(),
         can: Capabilities::none("not looked at here"),
         auto_ballooning: false,
+        ranges: Default::default(),
         configured_memory: None,
         windows: Vec::new(),
         limits: UserLimits::default(),

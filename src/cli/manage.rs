@@ -1,6 +1,8 @@
 //! `vm-autoscale manage GUEST…`: the daemon opts guests in by a tag. They keep their other tags.
 
-mod reach;
+mod text;
+
+use std::io::{self, IsTerminal, Write};
 
 use hyper::Method;
 use serde::Serialize;
@@ -8,18 +10,18 @@ use serde_json::json;
 
 use super::limits::{from_ends, limits, reversed, size};
 use super::output::OutputFormat;
-use super::prospect;
 use super::selection::{SelectedGuest, Selection};
 use super::{
-    CommandResult, Exit, Failure, agent, etc_pve, print_stderr, print_wrapped,
+    CommandResult, Exit, Failure, agent, block_on, etc_pve, print_stderr, print_wrapped,
     read_active_settings, show,
 };
-use crate::diagnose::unknown_profile;
+use crate::diagnose::{measure, unknown_profile};
 use vm_autoscale_api::Managed;
 use vm_autoscale_cluster::{Mounted, OwnedConfig};
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::present::counted;
-use vm_autoscale_model::{AdminLimits, Bound, Cores, Mib, RequestedLimits, VmId};
+use vm_autoscale_model::{
+    AdminLimits, Bound, Cores, CpuMethod, Gap, Mib, RequestedLimits, Resource, VmId,
+};
 use vm_autoscale_pve::{VmConfig, VmList, pmxcfs};
 
 #[derive(Debug, clap::Args)]
@@ -49,6 +51,9 @@ pub(super) struct Args {
     /// Both memory limits as a range: 2GiB..150%; `--memory ..` removes both limits
     #[arg(long, value_name = "MIN..MAX", value_parser = limits::<Bound<Mib>>, hide_short_help = true)]
     memory: Option<RequestedLimits<Bound<Mib>>>,
+    /// How the guests get more CPU. `cpulimit` needs nothing in a VM and also serves Windows, but throttles it, and licences can count all of its cores; `auto` returns to the configuration
+    #[arg(long, value_name = "METHOD")]
+    cpu_method: Option<CpuMethod>,
     /// Also set the VM options that the maximums need, as `prepare --yes` does. They are pending until a power cycle (`qm reboot`)
     #[arg(long)]
     prepare: bool,
@@ -80,7 +85,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     if args.selection.single().is_some() {
         let guest = selected.here.first().ok_or_else(|| failures.concat())?;
         let managed = opt_in(args, layout, guest)?;
-        return Ok(show(format, &managed, || text(layout, &managed)));
+        return Ok(show(format, &managed, || text::of_one(&managed)));
     }
     if agent::is_absent(layout) {
         return Err(
@@ -98,7 +103,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
             Ok(managed) => {
                 // Each `qm set` takes about a second, so the lines show the progress.
                 if format == OutputFormat::Text {
-                    print_wrapped(&line(layout, guest, &managed));
+                    print_wrapped(&text::among_many(&guest.to_string(), &managed));
                 }
                 result.guests.push(managed);
             }
@@ -108,7 +113,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         }
     }
     result.failures.iter().for_each(print_stderr);
-    let shown = show(format, &result, || summary(&result));
+    let shown = show(format, &result, || text::summary(&result));
     Ok(if result.failures.is_empty() {
         shown
     } else {
@@ -122,8 +127,60 @@ fn opt_in(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<Managed
     let cpu = from_ends(args.min_cpu, args.max_cpu, || Ok(stored()?.cpu))?;
     let memory = from_ends(args.min_memory, args.max_memory, || Ok(stored()?.memory))?;
     let (cpu, memory) = (cpu.or(args.cpu), memory.or(args.memory));
-    let fields = json!({ "profile": args.profile, "cpu": cpu, "memory": memory, "prepare": args.prepare.then_some(true) });
+    let has_maximum =
+        cpu.is_some_and(|it| it.max.is_some()) || memory.is_some_and(|it| it.max.is_some());
+    if has_maximum && io::stdin().is_terminal() && io::stderr().is_terminal() {
+        let preview = json!({ "cpu": cpu, "memory": memory, "dry_run": true });
+        // The command itself reports why it cannot be done.
+        if let Ok(preview) = agent::send_command(layout, Method::POST, &path, preview) {
+            confirm_maximums(layout, guest, &preview)?;
+        }
+    }
+    let mut fields = json!({ "profile": args.profile, "cpu": cpu, "memory": memory, "prepare": args.prepare.then_some(true) });
+    // An agent that was not restarted since an upgrade refuses the field.
+    if let Some(method) = args.cpu_method {
+        fields["cpu_method"] = json!(method);
+    }
     agent::send_command(layout, Method::POST, &path, fields)
+}
+
+/// Asks before a maximum takes from `guest` what it needs now.
+fn confirm_maximums(
+    layout: &Layout,
+    guest: &SelectedGuest,
+    preview: &Managed,
+) -> Result<(), Failure> {
+    for range in preview
+        .reach
+        .ranges
+        .iter()
+        .filter(|range| range.gap == Some(Gap::MaxBelowSize))
+    {
+        let mut needs = block_on(measure(layout, &guest.node, &[guest.id]))?
+            .into_values()
+            .flatten();
+        let Some(need) =
+            needs.find(|need| need.resource() == range.resource && need.value() > range.max)
+        else {
+            continue;
+        };
+        let max = range.resource.amount(range.max);
+        let harm = match range.resource {
+            Resource::Cpu => "would slow it down",
+            Resource::Memory => "would make its OOM killer end processes",
+        };
+        let mut answer = String::new();
+        write!(
+            io::stderr(),
+            "{guest} needs {need} now. A maximum of {max} {harm}. Set it anyway? [y/N] "
+        )
+        .and_then(|()| io::stdin().read_line(&mut answer))
+        .map_err(|why| format!("cannot ask about the maximum: {why}"))?;
+        if !matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
+            return Err("nothing was changed; for growth, give a maximum such as 200%".into());
+        }
+    }
+    Ok(())
 }
 
 /// The limits of an earlier `manage`. They are read from /etc/pve, because the agent's state can be one decision behind.
@@ -148,60 +205,4 @@ pub(super) fn unknown_profile_of(layout: &Layout, vm: VmId) -> Option<String> {
         unknown_profile(&settings, &VmConfig::parse(&text).tags)
     };
     etc_pve::with_deadline(read).ok()?
-}
-
-fn text(layout: &Layout, managed: &Managed) -> String {
-    let gets = prospect::describe(layout, managed.vmid, |gets| gets.lines()).unwrap_or_default();
-    let gets = gets + &reach::sentences(managed);
-    let next = reach::next_steps(std::slice::from_ref(managed));
-    let (kind, vm, profile) = (managed.kind, managed.vmid, &managed.profile);
-    match &managed.command {
-        None => {
-            format!("{kind} {vm} was already managed with the profile {profile}.\n{gets}{next}")
-        }
-        Some(command) => format!(
-            "{kind} {vm} is now managed with the profile {profile}.\n{gets}The agent ran:\n  {command}\n\
-             Watch with `vm-autoscale explain {vm}`; undo with `vm-autoscale release {vm}`.\n{next}"
-        ),
-    }
-}
-
-fn line(layout: &Layout, guest: &SelectedGuest, managed: &Managed) -> String {
-    let gets = prospect::describe(layout, guest.id, |gets| format!(": {}", gets.sizes()))
-        .unwrap_or_default();
-    let reach = reach::sentences(managed);
-    match managed.command {
-        Some(_) => format!("{guest} is now managed{gets}.\n{reach}"),
-        None => format!("{guest} was already managed{gets}.\n{reach}"),
-    }
-}
-
-fn summary(result: &ManagedGuests) -> String {
-    let new = result
-        .guests
-        .iter()
-        .filter(|guest| guest.command.is_some())
-        .count();
-    let mut text = format!("\n{} opted in", counted(new, "guest"));
-    for (count, state) in [
-        (result.guests.len() - new, "already managed"),
-        (result.failures.len(), "failed"),
-    ] {
-        if count > 0 {
-            text += &format!(", {count} {state}");
-        }
-    }
-    text += ".\n";
-
-    if new > 0 {
-        let scope = if super::other_nodes::is_relayed() {
-            " --cluster"
-        } else {
-            ""
-        };
-        text += &format!(
-            "Watch with `vm-autoscale status{scope}`; undo with `vm-autoscale release --all{scope}`.\n"
-        );
-    }
-    text + &reach::next_steps(&result.guests)
 }

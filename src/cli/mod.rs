@@ -26,7 +26,6 @@ mod pause;
 mod prepare;
 mod printing;
 mod progress;
-mod prospect;
 mod release;
 mod report;
 mod rights;

@@ -21,7 +21,12 @@ use vm_autoscale_record::logging;
 ///
 /// A VM can grow only up to the cores and memory that it was started with. If its maximum is above its configured size, a
 /// Linux VM gets CPU hotplug and higher values for cores and memory. The options vcpus and balloon keep it at its configured
-/// size until it needs more. Memory hotplug is added only with memory.method: dimm.
+/// size until it needs more. Memory can grow to eight times the configured size. Memory hotplug is added only with
+/// memory.method: dimm.
+///
+/// The guest agent brings new vCPUs online; without it, most Linux guests need a udev rule. With cpu.method: cpulimit, the VM gets
+/// more cores and a CPU limit at its present size instead. That needs nothing in the guest and also serves Windows, but the
+/// guest is throttled, and licences can count all cores.
 ///
 /// With several guests or --all, each VM gets only what its limits need. With a single VMID, the VM also gets CPU hotplug and
 /// a balloon device if no limit needs them. Containers need no preparation. For an excluded guest, only --undo works.
@@ -31,7 +36,7 @@ use vm_autoscale_record::logging;
 /// Side effects for CPU: with hotplug, each virtio disk has one queue instead of one per vCPU (with virtio-scsi-single, set the
 /// disk option queues). The VM cannot start on, or migrate to, a node with fewer CPUs than its new cores.
 ///
-/// Side effects for memory: at boot, the guest sees all of the higher memory until its balloon driver loads, and a tmpfs or a
+/// Side effects for memory: at boot, the guest sees all of the higher memory until its balloon has filled, and a tmpfs or a
 /// program can size itself by that. The guest's kernel uses 2 % of the added memory. Hibernation and snapshots with RAM allocate
 /// twice the higher memory on their storage, and the static HA scheduler counts all of it.
 ///

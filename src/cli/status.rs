@@ -253,8 +253,23 @@ fn screen(state: &State, now: Moment, width: usize, last_day: &LastDay) -> Strin
             "Guest {vmid} is a backup or a clone of a guest that the agent had shrunk, according to its notes. If so, restore its size:\n  {command}\n"
         );
     }
+    text += &range_gaps(state);
     text.extend(pending_sizes(state));
     text
+}
+
+/// The lines about the ranges that guests cannot reach.
+fn range_gaps(state: &State) -> String {
+    const MOST_LINES: usize = 8;
+    let mut lines = own_guests(state).flat_map(|vm| {
+        let gaps = vm.ranges.iter().filter(|range| range.needs_attention);
+        gaps.map(|range| format!("{} {}: {}\n", vm.kind, vm.vmid, range.text))
+    });
+    let text: String = lines.by_ref().take(MOST_LINES).collect();
+    match lines.count() {
+        0 => text,
+        more => format!("{text}`vm-autoscale doctor` shows {more} more.\n"),
+    }
 }
 
 /// The table of this node's guests, with its legend.

@@ -30,6 +30,10 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: ManageOrde
     }
     let (context, rights) = (daemon.context(), request.rights.clone());
     let users = daemon.users().clone();
+    let leaves_vcpus_offline = order.limits.cpu_method.is_none()
+        && daemon
+            .state()
+            .is_some_and(|state| state.leaves_vcpus_offline(vm));
     let work = async move {
         let mut managed = manage(&context, &rights, &order).await?;
         if !dry_run {
@@ -41,7 +45,17 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: ManageOrde
         }
         Ok(add_reach(&context, &order, managed).await)
     };
-    let answer = |managed: Managed| CommandResult::Managed(managed.into());
+    let answer = move |mut managed: Managed| {
+        for range in managed
+            .reach
+            .ranges
+            .iter_mut()
+            .filter(|_| leaves_vcpus_offline)
+        {
+            range.note_offline_vcpus(vm);
+        }
+        CommandResult::Managed(managed.into())
+    };
     if dry_run {
         return queue::spawn(
             daemon,
@@ -74,10 +88,8 @@ async fn add_reach(
     mut managed: Managed,
 ) -> Result<Managed, ApiProblem> {
     let needed = PrepareOrder {
-        vm: order.vm,
-        deflate_on_oom: false,
-        only_needed: true,
         limits: order.limits,
+        ..PrepareOrder::for_limits(order.vm)
     };
     match prepare::prepare(context, needed, !order.prepare || order.dry_run).await {
         Ok(prepared) => {

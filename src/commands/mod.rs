@@ -17,6 +17,7 @@ pub(crate) mod offline;
 mod pause;
 mod prepare;
 mod queue;
+mod ranges;
 mod records;
 mod release;
 mod repair;
@@ -46,6 +47,7 @@ pub(crate) use lock::{LockError, NodeLock};
 pub(crate) use queue::{Continuation, Queue, close, decided, start_waiting};
 pub(crate) use release::{accept_requests, stored_releases};
 pub(crate) use repair::{repair, update_file};
+pub(crate) use run::assess;
 pub(crate) use users::Users;
 pub(crate) use vm_autoscale_plans::PrepareOrder;
 

@@ -101,13 +101,13 @@ pub(super) fn check_changed(daemon: &mut dyn Daemon) {
 }
 
 /// The state of `vm`, if the agent of this node manages it.
-fn state_of(daemon: &dyn Daemon, vm: VmId) -> Option<&VmState> {
+pub(super) fn state_of(daemon: &dyn Daemon, vm: VmId) -> Option<&VmState> {
     let state = daemon.state()?;
     let place = state.vms.binary_search_by_key(&vm, |it| it.vmid).ok()?;
     state.vms.get(place).filter(|it| it.node == state.node)
 }
 
-fn is_free(daemon: &dyn Daemon, vm: VmId) -> bool {
+pub(super) fn is_free(daemon: &dyn Daemon, vm: VmId) -> bool {
     !daemon.activity().is_changing(vm) && !daemon.activity().is_reserved(vm)
 }
 

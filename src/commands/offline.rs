@@ -348,7 +348,7 @@ fn node(layout: &Layout) -> Result<NodeName, OfflineError> {
     vm_autoscale_pve::node_name(layout).map_err(|e| OfflineError::Failed(e.to_string()))
 }
 
-fn command_id() -> u64 {
+pub(super) fn command_id() -> u64 {
     u64::try_from(clock::now().as_millis()).unwrap_or(0)
 }
 

@@ -1,10 +1,10 @@
 //! `prepare` and its undo in the daemon. [`Prepare`] and [`UndoPrepare`] have the plans.
 
 use super::run::{problem, run_command};
-use super::{Context, Daemon, queue, records};
+use super::{Context, Daemon, offline, queue, records};
 use vm_autoscale_api::{ApiProblem, CommandResult, Prepared, ProblemCode, Request};
 use vm_autoscale_model::present::detail::NOTHING_TO_SET;
-use vm_autoscale_model::{Actor, DeflateOnOom, VmId};
+use vm_autoscale_model::{Actor, Command, DeflateOnOom, VmId};
 use vm_autoscale_plans::{Prepare, PrepareOrder, Refusal, UndoPrepare};
 
 pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: PrepareOrder, is_undo: bool) {
@@ -47,6 +47,48 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: PrepareOrd
             queue::finish_after_decision(daemon, request, result, |_, _| true)
         }
         _ => queue::finish(daemon, request, result),
+    });
+}
+
+/// Prepares `vm` because of `prepare: true`, and calls `then` with the reason of a failure.
+pub(super) fn start_automatic(
+    daemon: &mut dyn Daemon,
+    vm: VmId,
+    then: impl FnOnce(&mut dyn Daemon, Option<String>) + Send + 'static,
+) {
+    let context = daemon.context();
+    let work = async move {
+        let mut command = Prepare::automatic(vm);
+        run_command(&context, vm, &mut command)
+            .await
+            .map(|()| command.prepared)
+    };
+    queue::spawn_setting_options(daemon, vm, work, move |daemon, result| {
+        let prepared = match result {
+            Ok(prepared) => prepared,
+            Err(why) => return then(daemon, Some(problem(vm, why).message)),
+        };
+        if prepared.done {
+            let order = Command::Prepare {
+                vmid: vm,
+                dry_run: false,
+                undo: false,
+                deflate_on_oom: false,
+                only_needed: true,
+            };
+            let answer = Ok(CommandResult::Prepared(prepared.clone().into()));
+            let record =
+                records::command_record(offline::command_id(), Actor::Agent, order, &answer);
+            daemon.record_event(Some(vm), records::command_event(record));
+        }
+        let unknown = prepared
+            .not_known
+            .iter()
+            .map(|what| format!("It is unknown {what}."));
+        for note in prepared.notes.iter().cloned().chain(unknown) {
+            tracing::info!(VMID = vm.get(), "VM {vm}: {note}");
+        }
+        then(daemon, None);
     });
 }
 

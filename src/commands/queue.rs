@@ -9,11 +9,12 @@ use tokio::time::Instant;
 use super::account::SharedAccount;
 use super::apply::Applying;
 use super::next_start::{self, NextStarts};
+use super::ranges::{self, Ranges};
 use super::repair::Repairs;
 use super::{Daemon, records, release};
 use vm_autoscale_api::{ApiProblem, CommandResult, ProblemCode, Request};
 use vm_autoscale_model::present::detail;
-use vm_autoscale_model::{Change, Command, VmId};
+use vm_autoscale_model::{Change, Command, Snapshot, VmId};
 
 /// The longest time for which an answer waits for a decision. A tick notices a newly registered tag within 10 s.
 const HELD_AT_MOST: Duration = Duration::from_secs(12);
@@ -56,6 +57,7 @@ pub(crate) struct Queue {
     pub(super) repairs: Repairs,
     pub(crate) account: Arc<SharedAccount>,
     pub(super) next_starts: NextStarts,
+    pub(crate) ranges: Ranges,
 }
 
 impl Default for Queue {
@@ -73,6 +75,7 @@ impl Default for Queue {
             repairs: Repairs::default(),
             account: Arc::default(),
             next_starts: NextStarts::default(),
+            ranges: Ranges::default(),
         }
     }
 }
@@ -135,6 +138,7 @@ pub(super) fn spawn_setting_options<T: Send + 'static>(
     spawn(daemon, work, move |daemon, result| {
         daemon.activity_mut().end_setting_options(vm);
         daemon.drop_readings(vm);
+        daemon.queue().ranges.outdate(vm);
         then(daemon, result);
     });
 }
@@ -197,7 +201,7 @@ pub(super) fn answer(reply: Reply, result: Result<CommandResult, ApiProblem>) {
 
 /// Notes the end of a tick, which leaves the `recommended` changes to `apply`. Sends the answers that waited for it, and
 /// checks the configurations that it has found changed.
-pub(crate) fn decided(daemon: &mut dyn Daemon, recommended: Vec<Change>) {
+pub(crate) fn decided(daemon: &mut dyn Daemon, snapshot: &Snapshot, recommended: Vec<Change>) {
     let queue = daemon.queue();
     queue.needs_decision = false;
     queue.applying.recommend(recommended);
@@ -209,6 +213,7 @@ pub(crate) fn decided(daemon: &mut dyn Daemon, recommended: Vec<Change>) {
         }
     }
     next_start::check_changed(daemon);
+    ranges::follow(daemon, snapshot);
 }
 
 /// Starts the commands that need not wait any longer, and the attempts of releases that are due.

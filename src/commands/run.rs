@@ -6,11 +6,14 @@ use super::account::Commitment;
 use super::{Context, next_start};
 use vm_autoscale_api::{ApiProblem, ProblemCode};
 use vm_autoscale_cluster::{Denied, Mounted, OwnedConfig, may_fail_over};
+use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
 use vm_autoscale_model::present::detail;
-use vm_autoscale_model::{OutcomeCause, VmId};
+use vm_autoscale_model::{NodeName, OutcomeCause, Settings, VmId};
 use vm_autoscale_observe::{ContainerReadings, VmReadings, start_nodes};
-use vm_autoscale_plans::{CommandReadings, GuestCommand, Inputs, Needed, Plan, Refusal};
+use vm_autoscale_plans::{
+    Assessment, CommandReadings, GuestCommand, Inputs, Needed, Plan, PrepareOrder, Refusal,
+};
 use vm_autoscale_pve::Datacenter;
 
 /// Runs `command` for `vm` to its end. The command then has its answer, and after an error what it has done so far.
@@ -93,27 +96,58 @@ pub(super) async fn with_inputs<T: Send + 'static>(
 ) -> Result<(OwnedConfig, T), Refusal> {
     let (layout, node) = (context.layout.clone(), context.node.clone());
     let settings = Arc::clone(&context.settings);
-    let read = pools::PLANS.run(move || {
-        let files = Mounted::new(layout.clone());
-        let guest = OwnedConfig::read(&files, &node, vm).map_err(|why| match why {
-            Denied::State(OutcomeCause::LeftNode(_)) => {
-                Refusal::Conflict(format!("guest {vm} has no configuration on node {node}"))
-            }
-            why => why.into(),
-        })?;
-        let datacenter = Datacenter::read_for(&layout, &settings.select);
-        let result = work(&Inputs {
-            files: &files,
-            guest: &guest,
-            settings: &settings,
-            datacenter: datacenter.map_err(|why| why.to_string()),
-            places: start_nodes(&layout, may_fail_over(&files, vm)),
-            readings: &readings,
-        });
-        Ok((guest, result))
-    });
+    let read =
+        pools::PLANS.run(move || read_inputs(&layout, &node, &settings, vm, &readings, work));
     read.await
         .map_err(|why| Refusal::Unavailable(format!("cannot read /etc/pve: {why}")))?
+}
+
+/// The blocking part of [`with_inputs`].
+fn read_inputs<T>(
+    layout: &Layout,
+    node: &NodeName,
+    settings: &Settings,
+    vm: VmId,
+    readings: &CommandReadings,
+    work: impl FnOnce(&Inputs<'_, Mounted>) -> T,
+) -> Result<(OwnedConfig, T), Refusal> {
+    let files = Mounted::new(layout.clone());
+    let guest = OwnedConfig::read(&files, node, vm).map_err(|why| match why {
+        Denied::State(OutcomeCause::LeftNode(_)) => {
+            Refusal::Conflict(format!("guest {vm} has no configuration on node {node}"))
+        }
+        why => why.into(),
+    })?;
+    let datacenter = Datacenter::read_for(layout, &settings.select);
+    let result = work(&Inputs {
+        files: &files,
+        guest: &guest,
+        settings,
+        datacenter: datacenter.map_err(|why| why.to_string()),
+        places: start_nodes(layout, may_fail_over(&files, vm)),
+        readings,
+    });
+    Ok((guest, result))
+}
+
+/// Assesses the guest `vm` with its stored limits. A container needs no `readings`. Blocks.
+///
+/// # Errors
+/// The guest is not on this node, or it or its limits cannot be read.
+pub(crate) fn assess(
+    layout: &Layout,
+    node: &NodeName,
+    settings: &Settings,
+    vm: VmId,
+    readings: Option<VmReadings>,
+) -> Result<Assessment, Refusal> {
+    let readings = CommandReadings {
+        vm: readings.map(Ok),
+        ..CommandReadings::default()
+    };
+    let assess =
+        |inputs: &Inputs<'_, Mounted>| Assessment::new(inputs, PrepareOrder::for_limits(vm));
+    read_inputs(layout, node, settings, vm, &readings, assess)?.1
 }
 
 /// The answer of the API to a command for `vm` that has ended with `refusal`.

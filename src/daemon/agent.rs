@@ -174,7 +174,7 @@ impl Agent {
         if self.process.writes() {
             self.weekly.tick(&self.process, &self.config, &self.records);
         }
-        commands::decided(self, plan.recommended);
+        commands::decided(self, &snapshot, plan.recommended);
         let (settings, records) = (&self.config.settings, &mut self.records);
         self.services.export_metrics(records, &settings.metrics);
         records
@@ -314,7 +314,8 @@ impl Agent {
             };
             self.failover.tick(&tick, &mut self.records.problems);
         }
-        let state = self.state_after(snapshot, plan);
+        let mut state = self.state_after(snapshot, plan);
+        self.commands.ranges.fill_in(&mut state);
         self.records.state.replace(state);
         // Forget deleted VMs, but only if /etc/pve has answered: otherwise the list of guests can be outdated.
         if snapshot.cluster.quorate.value().is_some() {

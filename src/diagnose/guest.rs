@@ -5,18 +5,19 @@ use std::collections::BTreeSet;
 use serde::{Serialize, Serializer};
 
 use super::{Gain, Scaling};
+use crate::commands::assess;
 use vm_autoscale_cluster::{
     self as cluster, Aftermath, Conflict, GuestState, Mounted, OwnedConfig,
 };
 use vm_autoscale_host::NodeMemory;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    Allow, EXCLUDING_TAG, Finding, GuestAgentUse, GuestKind, NodeName, Resource, Selection,
-    Setting, Settings, Start, Subject, VmId, VmName, VmSettings,
+    EXCLUDING_TAG, Finding, Gap, GuestAgentUse, GuestKind, NodeName, Resource, ScalingRange,
+    Selection, Setting, Settings, Start, Subject, VmId, VmName, VmSettings,
 };
-use vm_autoscale_notify as notify;
 use vm_autoscale_observe::{Inspection, inspect_as_configured};
-use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs, set_command};
+use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs};
+use vm_autoscale_record::State;
 
 /// The findings about one VM.
 #[derive(Serialize, schemars::JsonSchema)]
@@ -33,6 +34,9 @@ pub(crate) struct VmFindings {
     pub(crate) faults: Vec<Finding>,
     /// The conditions that limit the agent, one sentence each.
     pub(crate) attention: Vec<Finding>,
+    /// The requested and the reachable range of each resource.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) ranges: Vec<ScalingRange>,
     /// What `prepare` would add, although no setting asks for it. This is no fault.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) gains: BTreeSet<Gain>,
@@ -72,6 +76,7 @@ impl VmFindings {
             found: None,
             faults: Vec::new(),
             attention: Vec::new(),
+            ranges: Vec::new(),
             gains: BTreeSet::new(),
             scaling: None,
             has_problem: false,
@@ -111,12 +116,22 @@ pub(super) fn managed_vms(
     own.map(|(vm, _)| vm).filter(opted_in).collect()
 }
 
-/// Inspects `vm` with the active settings; `None` if they cannot be read.
-pub(crate) async fn examine_guest(layout: &Layout, vm: VmId) -> Option<VmFindings> {
-    let node = vm_autoscale_pve::node_name(layout).ok()?;
-    let loaded = cluster::read_active_settings::<notify::Settings>(layout).ok()?;
-    let datacenter = Datacenter::read(layout).ok()?;
-    Some(examine(layout, &node, &loaded.settings, &datacenter, vm).await)
+/// The ranges that the guest `vm` of this node has with `settings`; none if it cannot be read.
+pub(crate) async fn guest_ranges(
+    layout: &Layout,
+    settings: &Settings,
+    state: Option<&State>,
+    vm: VmId,
+) -> Vec<ScalingRange> {
+    let (Ok(node), Ok(datacenter)) = (
+        vm_autoscale_pve::node_name(layout),
+        Datacenter::read(layout),
+    ) else {
+        return Vec::new();
+    };
+    examine(layout, &node, settings, &datacenter, state, vm)
+        .await
+        .ranges
 }
 
 /// Inspects `vm` with the settings that it has, or would have after an opt-in.
@@ -125,6 +140,7 @@ pub(super) async fn examine(
     node: &NodeName,
     settings: &Settings,
     datacenter: &Datacenter,
+    state: Option<&State>,
     vm: VmId,
 ) -> VmFindings {
     let fallback = VmSettings::default();
@@ -148,25 +164,16 @@ pub(super) async fn examine(
     let base = guest
         .as_ref()
         .map_or(configured, |guest| guest.percentage_base(&files));
-    let with_limits = |own: &VmSettings| {
-        let limited = guest
-            .as_ref()
-            .and_then(|guest| guest.with_limits(&files, own).ok());
-        limited
+    let limited = guest
+        .as_ref()
+        .and_then(|guest| guest.with_limits(&files, own).ok());
+    let scaling = Scaling {
+        settings: limited
             .as_ref()
             .unwrap_or(own)
             .for_guest(&base)
-            .into_owned()
-    };
-    let without_users = with_limits(&VmSettings {
-        allow: Allow::default(),
-        ..own.clone()
-    });
-    let always = |resource: &Resource| without_users.shrinks_always(*resource, &settings.ledger);
-    let scaling = Scaling {
-        settings: with_limits(own),
+            .into_owned(),
         configured,
-        shrinks_always: Resource::ALL.into_iter().filter(always).collect(),
         node_memory: NodeMemory::read(&layout.proc())
             .ok()
             .map(|memory| memory.total),
@@ -190,12 +197,20 @@ pub(super) async fn examine(
         }
     };
     let mut gains = Gain::of(&found);
+    let assessment = assess(layout, node, settings, vm, found.readings.clone());
+    let mut ranges = assessment.map(|it| it.reach.ranges).unwrap_or_default();
+    if state.is_some_and(|state| state.leaves_vcpus_offline(vm)) {
+        ranges
+            .iter_mut()
+            .for_each(|range| range.note_offline_vcpus(vm));
+    }
     if settings.exclusion(&candidate).is_some() {
         gains.clear();
+        ranges.clear();
     }
     let needs_advice = found.advice.start == Start::NeedsRepair
         || gains.iter().any(|gain| scaling.demands(gain.resource()));
-    let mut attention = warnings(&found, &scaling, needs_advice);
+    let mut attention = warnings(&found, &scaling, &ranges, needs_advice);
     if settings.ignores_excluding_tag(&candidate) {
         attention.push(format!(
             "the tag {EXCLUDING_TAG} has no effect, because any user of the guest could escape its limits or its bill with it; \
@@ -220,6 +235,7 @@ pub(super) async fn examine(
         attention: attention.into_iter().map(of_guest).collect(),
         gains: if needs_advice { BTreeSet::new() } else { gains },
         found: Some(found),
+        ranges,
         scaling: Some(scaling),
         ..findings
     }
@@ -235,19 +251,36 @@ pub(super) fn pending_warning(vm: VmId, kind: GuestKind, options: &[String]) -> 
     )
 }
 
-/// The conditions on which somebody should act, one sentence each. `needs_advice` adds the advised options.
-fn warnings(found: &Inspection, scaling: &Scaling, needs_advice: bool) -> Vec<String> {
+/// The conditions on which somebody should act, one sentence each. `needs_advice` adds the command for the advised options.
+fn warnings(
+    found: &Inspection,
+    scaling: &Scaling,
+    ranges: &[ScalingRange],
+    needs_advice: bool,
+) -> Vec<String> {
     let mut all = found.can.disagreements.clone();
-    if !found.pending.is_empty() {
+    // The checks of the agent report offline vCPUs as a problem.
+    let gaps = ranges
+        .iter()
+        .filter(|range| range.needs_attention && range.gap != Some(Gap::OfflineVcpus));
+    all.extend(gaps.clone().map(|range| range.text.clone()));
+    let has_gap = |is_it: fn(&Gap) -> bool| gaps.clone().flat_map(|range| &range.gap).any(is_it);
+    if !found.pending.is_empty() && !has_gap(|gap| matches!(gap, Gap::PowerCycle { .. })) {
         all.push(pending_warning(found.vmid, found.kind, &found.pending));
     }
-    if needs_advice {
-        let command = set_command(found.vmid, &found.advice.settings());
+    let names_prepare = has_gap(|gap| {
+        matches!(
+            gap,
+            Gap::NotPrepared { .. } | Gap::PreparationDue | Gap::PreparationReverted
+        )
+    });
+    if found.advice.start == Start::NeedsRepair || needs_advice && !names_prepare {
+        let command = format!("vm-autoscale prepare {} --yes", found.vmid);
         let unknown = found.advice.not_known.iter();
         let unknown: String = unknown.map(|what| format!("; unknown: {what}")).collect();
         let purpose = match found.advice.start {
             Start::NeedsRepair => "the VM does not start with its current settings; to repair them",
-            _ => "to scale within its limits, the VM needs these options and one power cycle",
+            _ => "to scale within its limits, the VM needs further options and one power cycle",
         };
         all.push(format!("{purpose}: `{command}`{unknown}"));
     }

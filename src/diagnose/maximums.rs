@@ -106,7 +106,7 @@ const MEASURE_WITHIN: Duration = Duration::from_secs(10);
 
 /// Measures the running VMs among `vms`: their CPU as reported by Proxmox VE, and their memory as reported by the
 /// guests. VMs are omitted if the time limit is reached before their turn.
-async fn measure(layout: &Layout, node: &NodeName, vms: &[VmId]) -> Needs {
+pub(crate) async fn measure(layout: &Layout, node: &NodeName, vms: &[VmId]) -> Needs {
     let pvesh = Pvesh::new(layout, CommandLimits::default());
     let guests = pvesh.cluster_resources().await.unwrap_or_default();
     let running = |guest: &&GuestResources| guest.status == "running" && vms.contains(&guest.vmid);

@@ -18,8 +18,8 @@ mod tagged;
 mod unused;
 
 pub(crate) use agent::{holds, inactivity_reason};
-pub(crate) use guest::{VmFindings, examine_guest};
-pub(crate) use maximums::exceeded_maximums;
+pub(crate) use guest::{VmFindings, guest_ranges};
+pub(crate) use maximums::{exceeded_maximums, measure};
 pub(crate) use opt_in::unknown_profile;
 pub(crate) use report::{DoctorReport, Summary};
 pub(crate) use scaling::{Gain, Scaling};

@@ -79,7 +79,7 @@ impl DoctorReport {
         let overcommit = state.as_ref().ok().and_then(beyond_safe_limit);
 
         // Check the agent, then the node (unless one VM was requested), then each VM.
-        let (mut checks, mut attention, troubled) = check_agent(state, only);
+        let (mut checks, mut attention, troubled) = check_agent(state.clone(), only);
         checks.extend(unread.into_iter().map(|why| failed(Subject::Unknown, why)));
         let mut notes = Vec::new();
         if only.is_none() {
@@ -90,9 +90,22 @@ impl DoctorReport {
             attention.extend(imported_limits(layout, &settings));
             check_settings(layout, &settings, &datacenter, &mut checks, &mut notes);
         }
+        let unused = super::unused::unused_sections(layout, &settings).into_iter();
+        let unused = unused.filter(|(vm, of, _)| of == node && only.is_none_or(|only| only == *vm));
+        attention.extend(unused.map(|(vm, _, why)| Finding::new(Subject::guest(vm), why)));
         let mut findings = Vec::new();
         for vm in &vms {
-            findings.push(examine(layout, node, &settings, &datacenter, *vm).await);
+            findings.push(
+                examine(
+                    layout,
+                    node,
+                    &settings,
+                    &datacenter,
+                    state.as_ref().ok(),
+                    *vm,
+                )
+                .await,
+            );
         }
         let vms = (managed.as_slice(), only);
         notes.extend(leftovers::add(&mut findings, layout, node, &settings, vms).await);

@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 
-use vm_autoscale_model::{
-    ConfiguredOptions, CpuMethod, MemoryMethod, Method, Mib, Resource, VmSettings,
-};
+use vm_autoscale_model::{ConfiguredOptions, Method, Mib, Resource, VmSettings};
 use vm_autoscale_observe::Inspection;
 use vm_autoscale_pve::Hotplug;
 
@@ -15,8 +13,6 @@ pub(crate) struct Scaling {
     pub(crate) settings: VmSettings,
     /// The guest as the admin configured it.
     pub(crate) configured: ConfiguredOptions,
-    /// The resources that shrink even if the node has free capacity.
-    pub(crate) shrinks_always: Vec<Resource>,
     /// All memory of the node, if it is known.
     pub(crate) node_memory: Option<Mib>,
 }
@@ -24,18 +20,7 @@ pub(crate) struct Scaling {
 impl Scaling {
     /// Whether the methods in the settings let the agent use `method`.
     pub(crate) fn uses(&self, method: Method) -> bool {
-        let (cpu, memory) = (self.settings.cpu.method, self.settings.memory.method);
-        match method {
-            Method::Vcpus => matches!(cpu, CpuMethod::Auto | CpuMethod::Vcpus),
-            Method::Cores => cpu == CpuMethod::Vcpus,
-            Method::Cpulimit | Method::ContainerCpuLimit => {
-                cpu == CpuMethod::Cpulimit
-                    || (cpu == CpuMethod::Auto && self.configured.cpulimit.is_some())
-            }
-            Method::Balloon => matches!(memory, MemoryMethod::Auto | MemoryMethod::Balloon),
-            Method::Dimm => matches!(memory, MemoryMethod::Auto | MemoryMethod::Dimm),
-            Method::Limit => memory == MemoryMethod::Auto,
-        }
+        self.settings.uses(method, &self.configured)
     }
 
     /// Whether the settings ask for a change of `resource`.

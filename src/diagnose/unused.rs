@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{Resource, Selection, Settings, VmId, VmPattern};
+use vm_autoscale_model::{NodeName, Settings, VmId, VmPattern};
 use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs};
 
 /// A sentence about each VMID in the configuration whose guest does not exist, or has settings but is not selected.
 /// The list is empty if the cluster cannot be read.
 pub(crate) fn unused_vmids(layout: &Layout, settings: &Settings) -> Vec<String> {
-    let (Ok(list), Ok(datacenter)) = (VmList::read(layout), Datacenter::read(layout)) else {
+    let Ok(list) = VmList::read(layout) else {
         return Vec::new();
     };
     let entries = settings.select.vms.iter().chain(&settings.select.exclude);
@@ -22,26 +22,25 @@ pub(crate) fn unused_vmids(layout: &Layout, settings: &Settings) -> Vec<String> 
     let missing = missing.map(|vm| {
         format!("the configuration names VM {vm}, but this cluster has no VM or container {vm}")
     });
-    let idle = settings.vms.keys().filter_map(|vm| {
-        let text = pmxcfs::read_vm_config(layout, &list.get(*vm)?.node, *vm).ok()??;
-        let config = VmConfig::parse(&text);
-        let about = datacenter.candidate(*vm, &config);
-        // A minimum also applies to the recommended size of a guest that is not managed.
-        let has_minimum = settings.after_opt_in(&about).is_ok_and(|own| {
-            let minimum = |resource| own.minimum(resource, &config.configured_options());
-            Resource::ALL
-                .into_iter()
-                .any(|resource| minimum(resource).is_some())
-        });
-        let is_idle = !has_minimum
-            && settings.exclusion(&about).is_none()
-            && settings.selection(&about) == Selection::No;
-        is_idle.then(|| {
-            let kind = config.kind();
-            format!("{kind} {vm} has settings, but it is not managed: `vm-autoscale manage {vm}`")
-        })
+    let unused = unused_sections(layout, settings).into_iter();
+    missing.chain(unused.map(|(.., why)| why)).collect()
+}
+
+/// The guests whose section has no effect, each with its node and the warning.
+pub(super) fn unused_sections(
+    layout: &Layout,
+    settings: &Settings,
+) -> Vec<(VmId, NodeName, String)> {
+    let (Ok(list), Ok(datacenter)) = (VmList::read(layout), Datacenter::read(layout)) else {
+        return Vec::new();
+    };
+    let unused = settings.vms.keys().copied().filter_map(|vm| {
+        let node = &list.get(vm)?.node;
+        let config = VmConfig::parse(&pmxcfs::read_vm_config(layout, node, vm).ok()??);
+        let why = settings.unused_section(&datacenter.candidate(vm, &config))?;
+        Some((vm, node.clone(), format!("{} {vm} {why}", config.kind())))
     });
-    missing.chain(idle).collect()
+    unused.collect()
 }
 
 #[cfg(test)]

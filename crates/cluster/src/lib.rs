@@ -51,8 +51,8 @@ pub use notes::{
 };
 pub use overview::{NodeOverview, Overview, VmOverview};
 pub use preparation::{
-    Conflict, NextStart, OwnedConfig, Repair, Resize, ResizeLimits, ResizeOutcome, ResizePlan,
-    rightsized,
+    Conflict, NextStart, OwnedConfig, PreparedRange, Repair, Resize, ResizeLimits, ResizeOutcome,
+    ResizePlan, rightsized,
 };
 pub use read_only::{DryRunChanges, ReadOnly};
 pub use release_requests::{

@@ -11,7 +11,7 @@ mod record;
 mod resize;
 mod undo;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::authorization::{Denied, is_verbatim, read_config_text, unlocked_config_with_text};
 use crate::baseline::Baseline;
@@ -23,8 +23,8 @@ use percentage_base::Sizes;
 use record::{PreparedOption, Record, Values, Written};
 use vm_autoscale_host::clock;
 use vm_autoscale_model::{
-    ConfiguredOptions, Identity, Moment, NodeName, OutcomeCause, Setting, SizeOption, UserLimits,
-    VmId, VmSettings,
+    ConfiguredOptions, Identity, Method, Moment, NodeName, OutcomeCause, Resource, Setting,
+    SizeOption, UserLimits, VmId, VmSettings,
 };
 use vm_autoscale_pve::advice::deflation;
 use vm_autoscale_pve::config_file::ConfigLines;
@@ -32,6 +32,7 @@ use vm_autoscale_pve::{VmConfig, start_rules};
 
 pub use next_start::{Conflict, NextStart, Repair};
 pub(super) use origin::Preparations;
+pub use record::PreparedRange;
 pub(super) use record::{PREPARED, remove_record};
 pub use resize::{Resize, ResizeLimits, ResizeOutcome, ResizePlan, rightsized};
 pub(super) use undo::overwrite_undo;
@@ -177,7 +178,6 @@ impl OwnedConfig {
         record.planned = None;
         if record.changes.is_undone && !self.is_prepared_again(&record) {
             record.changes.options.clear();
-            record.changes.onlines_vcpus = false;
             (record.changes.deflate_on_oom, record.changes.sizes) = (false, None);
         }
         Ok(record)
@@ -226,6 +226,38 @@ impl OwnedConfig {
             }
             prepared.pending.insert(value.clone());
         }
+        record.write(files, self.vm)
+    }
+
+    /// The limits for which the VM was last prepared. After an undo, none counts as blocked, so that none is tried again.
+    ///
+    /// # Errors
+    /// The record cannot be read.
+    pub fn prepared_ranges(
+        &self,
+        files: &impl SharedFiles,
+    ) -> Result<BTreeMap<Resource, PreparedRange>, FilesError> {
+        let mut record = self.record(files)?;
+        for range in record.ranges.values_mut() {
+            range.was_blocked &= !record.changes.is_undone;
+        }
+        Ok(record.ranges)
+    }
+
+    /// Stores that the VM is prepared for `ranges`.
+    ///
+    /// # Errors
+    /// The record cannot be read or written.
+    pub fn record_ranges(
+        &self,
+        files: &impl SharedFiles,
+        ranges: &BTreeMap<Resource, PreparedRange>,
+    ) -> Result<(), FilesError> {
+        let mut record = self.record(files)?;
+        record.ranges.extend(ranges);
+        record.changes.onlines_vcpus |= ranges
+            .get(&Resource::Cpu)
+            .is_some_and(|it| it.method == Method::Vcpus);
         record.write(files, self.vm)
     }
 

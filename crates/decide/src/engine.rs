@@ -101,8 +101,11 @@ fn learn_and_judge(
             }
             Selection::Unusable(why) => proposals.extend(held(Reason::BadSettings { why })),
             Selection::Managed(own) => {
-                let shrinks_always = Resource::ALL.map(|r| own.shrinks_always(r, &settings.ledger));
                 let users = snapshot.limits.get(&vm.id);
+                let admins =
+                    own.with_admin_limits(users.map(|users| users.admin).unwrap_or_default());
+                let shrinks_always =
+                    Resource::ALL.map(|r| admins.shrinks_always(r, &settings.ledger));
                 let own = users.map_or(Cow::Borrowed(own), |users| own.with_limits(users));
                 let own = own.for_guest(&vm.configured_options);
                 let evaluation = Evaluation {

@@ -65,6 +65,8 @@ pools! {
         PLANS: 8, 10;
         /// Checks the next start of the VMs whose configuration has changed.
         NEXT_START: 1, 10;
+        /// Finds the ranges of the guests whose configuration or limits have changed.
+        RANGES: 1, 10;
         /// Accesses the pause of the node, which must not wait for /etc/pve.
         NODE_PAUSE: 1, SHARED_WRITE;
         /// Accesses the pause of the cluster.

@@ -153,6 +153,9 @@ pub struct AdminLimits {
     /// In MiB, or as shares.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<RequestedLimits<Bound<Mib>>>,
+    /// The value for `cpu.method`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpu_method: Option<CpuMethod>,
 }
 
 impl AdminLimits {
@@ -161,8 +164,13 @@ impl AdminLimits {
         *self == Self::default()
     }
 
-    /// Replaces the limits of the resources that `new` names. A range without ends removes them.
+    /// Replaces the limits of the resources that `new` names. A range without ends removes them, as `auto` removes
+    /// the method.
     pub fn update(&mut self, new: Self) {
+        self.cpu_method = new
+            .cpu_method
+            .or(self.cpu_method)
+            .filter(|it| *it != CpuMethod::Auto);
         self.cpu = new
             .cpu
             .or(self.cpu)
@@ -174,6 +182,7 @@ impl AdminLimits {
     }
 
     pub(super) fn apply(&self, own: &mut VmSettings) {
+        own.cpu.method = self.cpu_method.unwrap_or(own.cpu.method);
         if let Some(min) = self.cpu.and_then(|cpu| cpu.min) {
             (own.cpu.min, own.relative.cpu_min) = min.split();
         }
@@ -198,6 +207,8 @@ impl fmt::Display for AdminLimits {
                 .and_then(|cpu| Some(format!("cpu.min {}", cpu.min?))),
             self.cpu
                 .and_then(|cpu| Some(format!("cpu.max {}", cpu.max?))),
+            self.cpu_method
+                .map(|method| format!("cpu.method {}", <&str>::from(method))),
             self.memory
                 .and_then(|memory| Some(format!("memory.min {}", memory.min?))),
             self.memory
@@ -211,12 +222,12 @@ impl VmSettings {
     /// These settings with a size for each percentage, also in the windows. A percentage always refers to the
     /// configured size, however often the guest has been resized.
     ///
-    /// The method `auto` moves `cores` of a container without a CPU limit if its maximum is a percentage or comes from `manage`. A
-    /// number in a profile can be meant for its VMs only.
+    /// The method `auto` moves `cores` of a container without a CPU limit with `prepare`, or if its maximum is a percentage or
+    /// comes from `manage`. A number in a profile can be meant for its VMs only.
     pub fn for_guest(&self, configured: &ConfiguredOptions) -> Cow<'_, Self> {
         let mut windows = self.schedule.iter();
         let moves_cores = self.cpu.method == CpuMethod::Auto
-            && (self.has_own_cpu_max || self.relative.cpu_max.is_some())
+            && (self.prepare || self.has_own_cpu_max || self.relative.cpu_max.is_some())
             && configured.cores.is_some()
             && configured.cpulimit.is_none();
         if !moves_cores

@@ -52,6 +52,7 @@ mod reclaimed;
 mod release_warning;
 pub mod report;
 mod resizing;
+mod scaling_range;
 mod schedule;
 pub mod schema;
 pub mod seconds;
@@ -123,6 +124,7 @@ pub use reason::{Reason, RecentNeed};
 pub use reclaimed::{FileUpdate, LiveSize, Reclaimed};
 pub use release_warning::{ReleaseWarning, Released};
 pub use resizing::{GuestReach, LeftOut, Reach, SizesSet};
+pub use scaling_range::{Gap, ScalingRange};
 pub use schedule::{CurrentSettings, Days, Overrides, TimeOfDay, Window, Zone};
 pub use select::{Candidate, Membership, Select, TrustTags, VmPattern};
 pub use settings::{

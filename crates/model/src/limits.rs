@@ -56,6 +56,14 @@ impl Limits {
         }
     }
 
+    /// The minimum and the maximum of `resource`.
+    pub fn of(&self, resource: Resource) -> [Amount; 2] {
+        match resource {
+            Resource::Cpu => [self.cpu_min, self.cpu_max].map(Amount::Cpu),
+            Resource::Memory => [self.memory_min, self.memory_max].map(Amount::Memory),
+        }
+    }
+
     /// These limits without the built-in minimum of a quarter of the memory, for a guest that its balloon cannot kill.
     #[must_use]
     pub fn without_quarter(
@@ -92,6 +100,23 @@ impl Limits {
 }
 
 impl VmSettings {
+    /// The highest maximum of `resource` that is set for a guest with the options `configured`, also in a window of the
+    /// schedule. A built-in maximum does not count.
+    pub fn maximum(&self, resource: Resource, configured: &ConfiguredOptions) -> Option<Amount> {
+        let own = self.for_guest(configured);
+        let windows = own.schedule.iter().map(|window| &window.sets);
+        match resource {
+            Resource::Cpu => windows
+                .map(|sets| sets.cpu_max)
+                .fold(own.cpu.max, Ord::max)
+                .map(Amount::Cpu),
+            Resource::Memory => windows
+                .map(|sets| sets.memory_max)
+                .fold(own.memory.max, Ord::max)
+                .map(Amount::Memory),
+        }
+    }
+
     /// The highest minimum of `resource` that is set for a guest with the options `configured`, also in a window of the
     /// schedule. A built-in minimum does not count.
     pub fn minimum(&self, resource: Resource, configured: &ConfiguredOptions) -> Option<Amount> {

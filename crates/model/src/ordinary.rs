@@ -1,7 +1,7 @@
 //! Separates the ways in which guests are commonly configured from faults.
 
 use crate::{
-    Amount, CapabilityCause, ConfiguredOptions, CpuMethod, MemoryMethod, Reason, Resource,
+    Amount, CapabilityCause, ConfiguredOptions, CpuMethod, MemoryMethod, Method, Reason, Resource,
     VmSettings,
 };
 
@@ -68,6 +68,23 @@ impl Reason {
 }
 
 impl VmSettings {
+    /// Whether the methods in the settings let the agent use `method` in a guest with the options `configured`.
+    pub fn uses(&self, method: Method, configured: &ConfiguredOptions) -> bool {
+        let cpu = self.cpu.method;
+        let memory = self.memory.method;
+        match method {
+            Method::Vcpus => matches!(cpu, CpuMethod::Auto | CpuMethod::Vcpus),
+            Method::Cores => cpu == CpuMethod::Vcpus,
+            Method::Cpulimit | Method::ContainerCpuLimit => {
+                cpu == CpuMethod::Cpulimit
+                    || (cpu == CpuMethod::Auto && configured.cpulimit.is_some())
+            }
+            Method::Balloon => matches!(memory, MemoryMethod::Auto | MemoryMethod::Balloon),
+            Method::Dimm => matches!(memory, MemoryMethod::Auto | MemoryMethod::Dimm),
+            Method::Limit => memory == MemoryMethod::Auto,
+        }
+    }
+
     /// Whether the settings ask for a change of `resource` of a VM with the options `configured`: they name a
     /// method, a maximum other than the VM's size, or a minimum above it. A lower minimum only permits a change.
     pub fn demands_method(&self, resource: Resource, configured: &ConfiguredOptions) -> bool {

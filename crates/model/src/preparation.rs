@@ -39,6 +39,9 @@ pub struct Prepared {
     /// The disadvantages of the settings, one sentence each.
     #[serde(default)]
     pub costs: Vec<String>,
+    /// How the guest comes to use added CPU, and what it needs for that, one sentence each.
+    #[serde(default)]
+    pub notes: Vec<String>,
     /// What is wrong with the next start of the VM, one sentence each.
     #[serde(default)]
     pub warnings: Vec<String>,

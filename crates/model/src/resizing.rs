@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::report::Resized;
-use crate::{GuestKind, Resource, VmId};
+use crate::{GuestKind, Resource, ScalingRange, VmId};
 
 /// The result of `rightsize` or of its undo for one guest.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -66,6 +66,9 @@ pub struct GuestReach {
     pub needs_prepare: bool,
     /// The reasons why `prepare` sets no more, one sentence each.
     pub not_advised: Vec<String>,
+    /// The requested and the reachable range of each resource.
+    #[serde(default)]
+    pub ranges: Vec<ScalingRange>,
 }
 
 /// How far one resource can grow.

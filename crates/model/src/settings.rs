@@ -108,6 +108,10 @@ pub struct VmSettings {
     /// Whether `manage` has set `cpu.max` for this very guest.
     #[serde(skip)]
     pub has_own_cpu_max: bool,
+    /// Whether the agent sets the options that the guest needs for its limits. The default is not serialised, as with
+    /// [`Settings::record_in_notes`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub prepare: bool,
     /// When a resource whose own setting is `auto` goes below the configured size.
     #[serde(skip_serializing_if = "Shrink::is_auto")]
     pub shrink: Shrink,
@@ -253,7 +257,9 @@ pub struct Budgets {
 }
 
 /// Methods for CPU.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, clap::ValueEnum)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema, clap::ValueEnum,
+)]
 #[serde(rename_all = "lowercase")]
 #[derive(strum::IntoStaticStr, strum::VariantArray)]
 #[strum(serialize_all = "lowercase")]
@@ -357,6 +363,34 @@ impl Settings {
             Selection::Unusable(why) => Err(why),
             Selection::No => self.settings_of(vm.id, None),
         }
+    }
+
+    /// The warning about `vm` if it has a section that has no effect. An exclusion and a release are deliberate, and a
+    /// minimum also applies to the recommended size of an unmanaged guest.
+    pub fn unused_section(&self, vm: &Candidate<'_>) -> Option<String> {
+        let id = vm.id;
+        if !self.vms.contains_key(&id)
+            || vm.member.is_released
+            || self.exclusion(vm).is_some()
+            || self.opt_in(vm) != Selection::No
+        {
+            return None;
+        }
+        let has_only_minimums = self.settings_of(id, None).is_ok_and(|own| {
+            let ends = |it: &VmSettings| {
+                (
+                    it.prepare,
+                    it.cpu.max,
+                    it.relative.cpu_max,
+                    it.memory.max,
+                    it.relative.memory_max,
+                )
+            };
+            own.has_minimum() && self.profiles.get(&own.profile).map(ends) == Some(ends(own))
+        });
+        (!has_only_minimums).then(|| {
+            format!("has settings, but it is not managed, so they have no effect: add it to select.vms, or run `vm-autoscale manage {id}`")
+        })
     }
 
     /// The settings from the guest's own section, with the profile of the section or else of the tag.

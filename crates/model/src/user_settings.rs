@@ -181,14 +181,20 @@ impl UserSettings {
 }
 
 impl VmSettings {
+    /// These settings with the limits of `manage`, which count as the admin's.
+    pub fn with_admin_limits(&self, limits: AdminLimits) -> Cow<'_, Self> {
+        let mut settings = Cow::Borrowed(self);
+        if !limits.is_empty() {
+            limits.apply(settings.to_mut());
+        }
+        settings
+    }
+
     /// These settings with the limits that users set, as far as the administrator allows them. An open window of the
     /// schedule still has precedence.
     pub fn with_limits(&self, users: &UserLimits) -> Cow<'_, Self> {
-        let mut settings = Cow::Borrowed(self);
         let UserLimits { cpu, memory, admin } = users.allowed(&self.allow);
-        if !admin.is_empty() {
-            admin.apply(settings.to_mut());
-        }
+        let mut settings = self.with_admin_limits(admin);
         if let Some(limit) = cpu {
             let cpu = &mut settings.to_mut().cpu;
             (cpu.min, cpu.max) = (limit.min.or(cpu.min), limit.max.or(cpu.max));

@@ -17,7 +17,7 @@ use vm_autoscale_pve::process::QemuProcess;
 use vm_autoscale_pve::qmp::{self, Answers, GuestStats};
 use vm_autoscale_pve::{
     Advice, Methods, Running, StartNode, StartNodes, TargetSize, VmConfig, advise, capabilities,
-    nodes, pmxcfs,
+    container_capabilities, nodes, pmxcfs,
 };
 
 use super::container;
@@ -63,6 +63,28 @@ pub struct Inspection {
     /// The configuration of the guest.
     #[serde(skip)]
     pub config: VmConfig,
+    /// The readings of a VM from which all this follows.
+    #[serde(skip)]
+    pub readings: Option<VmReadings>,
+}
+
+impl Inspection {
+    /// What a container with `config` can do while it runs on this node. That needs no reading of the container.
+    pub fn of_container(vm: VmId, config: VmConfig, places: &StartNodes) -> Self {
+        let cpus = places.here.cpus.unwrap_or(config.cores);
+        let node = (cpus, places.memory.unwrap_or(Mib(u64::MAX)));
+        let readings = ContainerReadings {
+            power: Power::Running,
+            can: Capabilities {
+                container: container_capabilities(&config, config.configured_options().cores, node),
+                ..Capabilities::none(CapabilityCause::OnlyForVms)
+            },
+            need: Err(CapabilityCause::NotRead.into()),
+            most_used: None,
+            limit: Err(CapabilityCause::NotRead.into()),
+        };
+        readings.inspection(vm, config)
+    }
 }
 
 /// Inspects `vm` on `node`. `own` contains its limits. `fails_over` is whether high availability can start it on
@@ -158,6 +180,7 @@ impl ContainerReadings {
             need: self.need.and_then(|need| need.ok_or_else(stopped)),
             balloon: None,
             hints: Vec::new(),
+            readings: None,
             config,
         }
     }
@@ -309,6 +332,7 @@ impl VmReadings {
             hints: balloon_remarks(self.answered(), system, automatic),
             need: self.need(&config),
             balloon: self.balloon(),
+            readings: Some(self.clone()),
             config,
         }
     }
@@ -346,6 +370,7 @@ fn advice(
         advice.not_known.push(why.to_owned());
     }
     advice.growth = growth_range(&prepared, places, wish, methods);
+    advice.growth_at_next_start = growth_range(next, places, wish, methods);
     advice
 }
 

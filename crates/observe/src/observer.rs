@@ -171,6 +171,15 @@ impl Observer {
         tight.filter_map(|vm| vm.memory_need(point)).collect()
     }
 
+    /// The last readings of the managed VM `vm`; `None` right after a change.
+    pub fn vm_readings(&self, vm: VmId) -> Option<crate::VmReadings> {
+        let config = self.config(vm)?;
+        self.watched
+            .get(&vm)
+            .unwrap_or(&VmTracker::default())
+            .readings(config)
+    }
+
     /// Drops the readings of a VM that was changed.
     pub fn changed(&mut self, vm: VmId) {
         self.undelivered.changed(vm, self.clock.elapsed());

@@ -24,6 +24,7 @@ use vm_autoscale_pve::{GuestResources, Running, TargetSize, VmConfig, capabiliti
 
 use super::clock::TimePoint;
 use super::guest::{self, GuestSystem, StatsTracker};
+use super::inspect::VmReadings;
 use super::meter::CpuMeter;
 use super::monitors::{GuestState, Question};
 use super::reader::{CpuTime, ProcessNumbers};
@@ -228,6 +229,27 @@ impl VmTracker {
         stamp_time.ok_or_else(|| {
             "the guest's statistics are from the future: the node's clock was set back".to_owned()
         })
+    }
+
+    /// The last readings, in the form that the plan of a command takes. `None` while QEMU runs and was not asked.
+    pub(super) fn readings(&self, config: &VmConfig) -> Option<VmReadings> {
+        let mut readings = VmReadings {
+            at: Moment::default(),
+            answers: None,
+            vcpus: self
+                .threads
+                .as_ref()
+                .map(|(_, threads)| threads.len() as u32)
+                .filter(|count| *count > 0),
+            deflates_on_oom: self.tracker.system() == GuestSystem::DeflatingLinux,
+        };
+        if self.pid.is_some() {
+            let (at, answers) = self.answers.clone()?;
+            readings.at = at;
+            readings.answers =
+                Some(answers).filter(|it| !it.as_ref().is_ok_and(|it| is_only_backup(config, it)));
+        }
+        Some(readings)
     }
 
     /// Drops the answers of QEMU after a change.

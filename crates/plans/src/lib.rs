@@ -8,6 +8,8 @@
 //! The daemon, `--offline` and the twin test differ only in how they read the inputs and run a step. No command computes
 //! the node's free memory: each asks the [`MemoryAccount`](vm_autoscale_model::MemoryAccount) of the decision.
 
+mod assessment;
+mod automatic;
 mod held_memory;
 mod inputs;
 mod prepare;
@@ -22,6 +24,7 @@ mod tests;
 use vm_autoscale_cluster::{Denied, FilesError, SharedFiles};
 use vm_autoscale_model::Mib;
 
+pub use assessment::Assessment;
 pub use held_memory::{HELD_FOR_START, HeldMemory, memory_at_start};
 pub use inputs::{CommandReadings, Inputs, Needed};
 pub use prepare::{Prepare, PrepareOrder, UndoPrepare};

@@ -1,16 +1,19 @@
 //! Makes the settings that a VM needs to reach its limits while it runs, and takes them back.
 
-use vm_autoscale_cluster::{OwnedConfig, SharedFiles};
+use crate::assessment::{Advised, Assessment};
+use vm_autoscale_cluster::SharedFiles;
+use vm_autoscale_model::present::{ADD_UDEV_RULE, CPU_LIMIT_COSTS, cpu_limit_offer};
 use vm_autoscale_model::{
-    AdminLimits, ConfiguredOptions, CpuMethod, DeflateOnOom, GrowthRange, GuestKind, Limits,
-    MemoryMethod, Mib, Prepared, Resource, Setting, Settings, Span, Start, VmId, VmSettings,
+    AdminLimits, CpuMethod, DeflateOnOom, GrowthRange, GuestKind, Mib, Prepared, Setting, Start,
+    VmId, VmSettings,
 };
 use vm_autoscale_pve::advice::{deflation, terraform};
+use vm_autoscale_pve::guest_agent::has_guest_agent;
 use vm_autoscale_pve::{Advice, Hotplug, VmConfig, read_notes, set_command};
 
 use crate::repair::repair_steps;
 use crate::rightsize::IF_A_VM_RESTARTS;
-use crate::{FileEdit, GuestCommand, Inputs, Plan, RecordChange, Refusal, Step, StepResult, reach};
+use crate::{FileEdit, GuestCommand, Inputs, Plan, RecordChange, Refusal, Step, StepResult};
 
 /// What the caller asks of `prepare`.
 #[derive(Debug, Clone, Copy)]
@@ -23,6 +26,18 @@ pub struct PrepareOrder {
     pub only_needed: bool,
     /// Limits of `manage` that are not stored, for a preview.
     pub limits: AdminLimits,
+}
+
+impl PrepareOrder {
+    /// The order to set only what the stored limits of `vm` need.
+    pub fn for_limits(vm: VmId) -> Self {
+        Self {
+            vm,
+            deflate_on_oom: false,
+            only_needed: true,
+            limits: AdminLimits::default(),
+        }
+    }
 }
 
 /// The plans of `prepare`, in their order.
@@ -39,6 +54,8 @@ enum Phase {
 #[derive(Debug, Clone)]
 pub struct Prepare {
     order: PrepareOrder,
+    /// Whether `prepare: true` has given the order.
+    is_automatic: bool,
     phase: Phase,
     /// The answer.
     pub prepared: Prepared,
@@ -63,20 +80,34 @@ impl GuestCommand for Prepare {
                 Ok(Plan::of(steps))
             }
             Phase::Show | Phase::Change => {
-                let (prepared, steps) = advise(inputs, self.order, self.phase)?;
+                let mut assessment = Assessment::new(inputs, self.order)?;
+                if self.is_automatic {
+                    let Some(automatic) = assessment.automatic.take() else {
+                        return Ok(Plan::last([]));
+                    };
+                    assessment.advised = automatic;
+                }
+                let ranges = std::mem::take(&mut assessment.advised.ranges);
+                let end = (!ranges.is_empty())
+                    .then_some(Step::Record(RecordChange::EndPreparation(ranges)));
+                let (prepared, mut steps) = advise(inputs, assessment, self.order, self.phase)?;
                 let commits = live_balloon(inputs, &prepared)?;
                 let obstacle = match commits {
                     Some(size) => balloon_obstacle(inputs, size)?,
                     None => None,
                 };
                 self.prepared = prepared;
-                if self.phase == Phase::Show || !self.prepared.has_changes() {
+                if self.phase == Phase::Show {
                     self.prepared.warnings.extend(obstacle);
                     return Ok(Plan::last([]));
                 }
                 if let Some(why) = obstacle {
                     return Err(Refusal::Conflict(why));
                 }
+                if !self.prepared.has_changes() {
+                    steps.clear();
+                }
+                steps.extend(end);
                 self.phase = Phase::ReadBack;
                 Ok(Plan {
                     commits,
@@ -84,8 +115,11 @@ impl GuestCommand for Prepare {
                 })
             }
             Phase::ReadBack => {
+                let ranges = Assessment::new(inputs, self.order)?.reach.ranges;
                 let prepared = &mut self.prepared;
-                (prepared.done, prepared.reach.needs_prepare) = (true, false);
+                prepared.done = prepared.has_changes();
+                prepared.reach.needs_prepare = false;
+                prepared.reach.ranges = ranges;
                 prepared.warnings = guest.next_start(inputs.files, false)?.sentences(guest.vm);
                 prepared.pending.clone_from(&guest.config.pending);
                 Ok(Plan::last([]))
@@ -95,10 +129,19 @@ impl GuestCommand for Prepare {
 }
 
 impl Prepare {
+    /// The command that sets what `prepare: true` has yet to set in `vm`.
+    pub fn automatic(vm: VmId) -> Self {
+        Self {
+            is_automatic: true,
+            ..Self::new(PrepareOrder::for_limits(vm), false)
+        }
+    }
+
     /// The command that carries out `order`, or only shows its settings if it `is_preview`.
     pub fn new(order: PrepareOrder, is_preview: bool) -> Self {
         Self {
             order,
+            is_automatic: false,
             phase: match is_preview {
                 true => Phase::Show,
                 false => Phase::Repair,
@@ -111,46 +154,30 @@ impl Prepare {
 /// The settings that the guest needs to grow while it runs, and the steps that make them.
 fn advise(
     inputs: &Inputs<'_, impl SharedFiles>,
+    assessment: Assessment,
     order: PrepareOrder,
     phase: Phase,
 ) -> Result<(Prepared, Vec<Step>), Refusal> {
-    let Inputs {
-        files,
-        guest,
-        settings,
+    let Inputs { files, guest, .. } = *inputs;
+    let vm = guest.vm;
+    let config = &guest.config;
+    let Assessment {
+        reach,
+        growth,
+        advised,
         ..
-    } = *inputs;
-    let (vm, config) = (guest.vm, &guest.config);
-    // The settings that the guest has, or would have if it were managed.
-    let mut limits = guest.limits(files)?;
-    limits.admin.update(order.limits);
-    let own = settings.after_opt_in(&inputs.candidate()?)?;
-    let own = own.with_limits(&limits);
-    let own = own.for_guest(&guest.percentage_base(files)).into_owned();
-
+    } = assessment;
+    let Advised { own, found, .. } = advised;
     let notes = read_notes(&guest.text).unwrap_or_default();
     if config.kind() == GuestKind::Lxc {
-        let growth = growth_of_container(&own, &guest.configured);
         let prepared = Prepared {
             growth,
-            reach: reach::of_container(growth, &own, &guest.configured),
+            reach,
             terraform: terraform::lines(config, &notes),
             ..unchanged(vm, config)
         };
         return Ok((prepared, Vec::new()));
     }
-    let own = match order.only_needed {
-        true => without_spare_methods(own, guest, settings),
-        false => own,
-    };
-    let found = (inputs.vm()?).inspection(
-        vm,
-        config.clone(),
-        &own,
-        &guest.configured,
-        inputs.places()?,
-    );
-    let reach = reach::of_vm(&found, &own, &guest.configured);
     let mut advice = found.advice;
     let mut next = advice.applied_to(&config.next_as_configured(&guest.configured));
     let deflate_on_oom = offer_deflation(&mut next, &mut advice, order.deflate_on_oom);
@@ -208,7 +235,8 @@ fn advise(
         costs: advice.costs,
         warnings: guest.next_start(files, false)?.sentences(vm),
         start: advice.start,
-        growth: advice.growth,
+        growth,
+        notes: cpu_notes(vm, &own, &next),
         reach,
         deflate_on_oom,
         terraform: terraform::lines(&next, &notes),
@@ -320,6 +348,7 @@ fn unchanged(vmid: VmId, config: &VmConfig) -> Prepared {
         not_advised: Vec::new(),
         not_known: Vec::new(),
         costs: Vec::new(),
+        notes: Vec::new(),
         warnings: Vec::new(),
         start: Start::Starts,
         command: None,
@@ -333,27 +362,26 @@ fn unchanged(vmid: VmId, config: &VmConfig) -> Prepared {
     }
 }
 
-/// Turns scaling off for a resource that the VM cannot scale yet and that no limit asks to scale, so that it gets no advice.
-fn without_spare_methods(
-    mut own: VmSettings,
-    guest: &OwnedConfig,
-    settings: &Settings,
-) -> VmSettings {
-    let next = guest.config.next_as_configured(&guest.configured);
-    let configured = next.configured_options();
-    let sized = own.for_guest(&configured).into_owned();
-    let is_needed = |resource| {
-        sized.demands_method(resource, &configured)
-            || sized.shrinks_always(resource, &settings.ledger)
-    };
-    let has_spare_cores = Some(Limits::widest(&sized, &configured).cpu_max) > configured.cpu_size();
-    if !next.hotplug.contains(&Hotplug::Cpu) && !has_spare_cores && !is_needed(Resource::Cpu) {
-        own.cpu.method = CpuMethod::Off;
+/// Says how the VM `vm` comes to use added CPU once it has the `prepared` configuration.
+fn cpu_notes(vm: VmId, own: &VmSettings, prepared: &VmConfig) -> Vec<String> {
+    let plugs = prepared.hotplug.contains(&Hotplug::Cpu) && !prepared.is_windows();
+    match own.cpu.method {
+        CpuMethod::Cpulimit => vec![format!("With a CPU limit, {CPU_LIMIT_COSTS}.")],
+        CpuMethod::Off => Vec::new(),
+        _ if !plugs => Vec::new(),
+        _ if has_guest_agent(prepared) && own.guest_agent.onlines_vcpus() => {
+            vec![
+                "The guest agent brings new vCPUs online; `guest_agent: off` prevents that."
+                    .to_owned(),
+            ]
+        }
+        _ => vec![
+            format!(
+                "Debian, Ubuntu, Fedora and Alpine leave new vCPUs offline. Run this in the guest: `{ADD_UDEV_RULE}`"
+            ),
+            format!("Alternatively, {}.", cpu_limit_offer(vm)),
+        ],
     }
-    if !next.has_balloon() && !is_needed(Resource::Memory) {
-        own.memory.method = MemoryMethod::Off;
-    }
-    own
 }
 
 /// Adds `deflate-on-oom` to the configuration `next` if it `is_wanted`, or the reason against it to `advice`.
@@ -372,29 +400,5 @@ fn offer_deflation(next: &mut VmConfig, advice: &mut Advice, is_wanted: bool) ->
             DeflateOnOom::Added
         }
         None => DeflateOnOom::Offered,
-    }
-}
-
-/// A container reaches its limits without preparation.
-fn growth_of_container(own: &VmSettings, configured: &ConfiguredOptions) -> GrowthRange {
-    fn span<T: Copy + Ord>(least: T, max: T, is_off: bool) -> Span<T> {
-        let most = if is_off { least } else { max.max(least) };
-        Span { least, most }
-    }
-    let (own, limits) = (own.for_guest(configured), Limits::widest(own, configured));
-    // A CPU limit grows only up to `cores`.
-    let keeps_cpu = match configured.cores {
-        Some(_) => own.cpu.method != CpuMethod::Vcpus,
-        None => own.cpu.method == CpuMethod::Off,
-    };
-    GrowthRange {
-        cpu: configured
-            .cpu_size()
-            .map(|size| span(size, limits.cpu_max, keeps_cpu)),
-        memory: Some(span(
-            configured.memory,
-            limits.memory_max,
-            own.memory.method != MemoryMethod::Auto,
-        )),
     }
 }

@@ -1,85 +1,348 @@
-//! How far a guest can grow towards its maximums: now, and once it is prepared.
+//! Compares the range that the limits of a guest ask for with the one that it can reach: now, after its next power cycle,
+//! and once it is prepared. The first of these steps that gains something closes the gap.
 
 use vm_autoscale_model::{
-    Amount, Capability, CapabilityCause, ConfiguredOptions, CpuMethod, GrowthRange, GuestReach,
-    Limits, MemoryMethod, Reach, Resource, Span, VmSettings,
+    Amount, Capability, CapabilityCause, ConfiguredOptions, Cores, CpuMethod, Gap, GrowthRange,
+    GuestKind, GuestReach, Limits, MemoryMethod, Method, Mib, Mode, Reach, Resource, ScalingRange,
+    Span, VmSettings,
 };
 use vm_autoscale_observe::Inspection;
-use vm_autoscale_pve::Methods;
+use vm_autoscale_pve::Hotplug;
+use vm_autoscale_pve::advice::resize::size_of;
 
-/// The reach of a container with the settings `own`. It needs no preparation.
-pub(super) fn of_container(
-    growth: GrowthRange,
-    own: &VmSettings,
-    configured: &ConfiguredOptions,
-) -> GuestReach {
-    of_guest(growth, own, configured, |_, prepared| Some(prepared))
+/// What the reach of a guest depends on.
+pub(super) struct Guest<'a> {
+    pub(super) found: &'a Inspection,
+    /// The settings, with sizes in place of percentages.
+    pub(super) own: &'a VmSettings,
+    /// The configured options now.
+    pub(super) configured: &'a ConfiguredOptions,
+    /// Those at the next start.
+    pub(super) next: ConfiguredOptions,
+    /// Whether the guest has a section in the configuration, or limits of its own. A profile is meant for unlike guests.
+    pub(super) has_own_limits: bool,
+    /// Whether the guest agent brings vCPUs online.
+    pub(super) onlines_vcpus: bool,
+    /// The resources that shrink also on a node with free capacity.
+    pub(super) shrinks_always: Vec<Resource>,
+    /// What `prepare: true` does about the resources that lack options.
+    pub(super) automatic: Vec<(Resource, Gap)>,
 }
 
-/// The reach of the VM that was `found`, and that runs with the `configured` sizes.
-pub(super) fn of_vm(
-    found: &Inspection,
-    own: &VmSettings,
-    configured: &ConfiguredOptions,
-) -> GuestReach {
-    let (wanted, can) = (Methods::wanted_by(own), &found.can);
-    let now = |resource, prepared: f64| {
-        let (size, methods) = match resource {
-            Resource::Cpu => (
-                configured.cpu_size()?.as_f64(),
-                vec![(wanted.vcpus, &can.vcpus)],
-            ),
-            Resource::Memory => (
-                configured.most_memory().as_f64(),
-                vec![(wanted.ceiling, &can.balloon), (wanted.dimms, &can.dimm)],
-            ),
-        };
-        let mut most = size;
-        for (_, can) in methods.into_iter().filter(|(is_used, _)| *is_used) {
-            match can {
-                Capability::Now { most: top, .. } => most = most.max(top.value()),
-                // The error of a reading.
-                _ if matches!(can.obstacle(), Some(CapabilityCause::Text(_))) => return None,
-                _ => {}
-            }
-        }
-        found.running.then_some(most.min(prepared))
-    };
-    let next = found
-        .config
-        .next_as_configured(configured)
-        .configured_options();
-    GuestReach {
-        not_advised: found.advice.not_advised.clone(),
-        ..of_guest(found.advice.growth, own, &next, now)
+/// The most of `resource` in `growth`.
+pub(super) fn top(growth: GrowthRange, resource: Resource) -> Option<f64> {
+    match resource {
+        Resource::Cpu => growth.cpu.map(|span| span.most.as_f64()),
+        Resource::Memory => growth.memory.map(|span| span.most.as_f64()),
     }
 }
 
-/// `now` returns the maximum that the running guest can reach, given the maximum after `prepare`.
-fn of_guest(
-    growth: GrowthRange,
-    own: &VmSettings,
-    configured: &ConfiguredOptions,
-    now: impl Fn(Resource, f64) -> Option<f64>,
-) -> GuestReach {
-    let limits = Limits::widest(own, configured);
-    let reach = |size: Amount, prepared: Amount, maximum: Amount| {
-        (maximum.value() > size.value()).then(|| Reach {
-            size: size.value(),
-            maximum: maximum.value(),
-            now: now(size.resource(), prepared.value()),
-            prepared: prepared.value(),
+impl Guest<'_> {
+    pub(super) fn reach(&self) -> GuestReach {
+        let [cpu, memory] = Resource::ALL.map(|resource| self.range(resource));
+        GuestReach {
+            cpu: self.figures(&cpu),
+            memory: self.figures(&memory),
+            needs_prepare: false,
+            not_advised: self.found.advice.not_advised.clone(),
+            ranges: vec![cpu, memory],
+        }
+    }
+
+    /// How far the guest can grow once it is prepared.
+    pub(super) fn growth(&self) -> GrowthRange {
+        if self.found.kind == GuestKind::Qemu {
+            return self.found.advice.growth;
+        }
+        let [cpu, memory] = Resource::ALL.map(|resource| self.range(resource).most);
+        let least = self.configured.memory;
+        GrowthRange {
+            cpu: self.configured.cpu_size().map(|least| Span {
+                least,
+                most: Cores::from_f64(cpu).max(least),
+            }),
+            memory: Some(Span {
+                least,
+                most: Mib::from_f64(memory).max(least),
+            }),
+        }
+    }
+
+    fn figures(&self, range: &ScalingRange) -> Option<Reach> {
+        let size = size_of(&self.next, range.resource)?.value();
+        let is_known = self.found.running
+            && !matches!(self.unread(range.resource), Some(CapabilityCause::Text(_)));
+        let prepared = top(self.found.advice.growth, range.resource).unwrap_or(range.most);
+        (range.max > size && !self.is_off(range.resource)).then_some(Reach {
+            size,
+            maximum: range.max,
+            now: is_known.then_some(range.most.min(prepared)),
+            prepared,
         })
-    };
-    let cpu = growth.cpu.filter(|_| own.cpu.method != CpuMethod::Off);
-    let memory = (growth.memory).filter(|_| own.memory.method != MemoryMethod::Off);
-    // The balloon of a prepared VM can include the overhead of its ceiling, so the size is not always `least`.
-    let size = Amount::Memory(configured.most_memory());
-    GuestReach {
-        cpu: cpu.and_then(|Span { least, most }| {
-            reach(least.into(), most.into(), limits.cpu_max.into())
-        }),
-        memory: memory.and_then(|span| reach(size, span.most.into(), limits.memory_max.into())),
-        ..GuestReach::default()
+    }
+
+    fn is_off(&self, resource: Resource) -> bool {
+        match resource {
+            Resource::Cpu => self.own.cpu.method == CpuMethod::Off,
+            Resource::Memory => self.own.memory.method == MemoryMethod::Off,
+        }
+    }
+
+    /// The methods that the settings choose for `resource`.
+    fn methods(&self, resource: Resource) -> impl Iterator<Item = (Method, &Capability)> {
+        let all = self.found.can.methods().into_iter();
+        all.filter(move |(method, _)| {
+            method.resource() == resource && self.own.uses(*method, self.configured)
+        })
+    }
+
+    /// The missing reading that hides what a method can do. A guest that boots has no balloon driver yet.
+    fn unread(&self, resource: Resource) -> Option<&CapabilityCause> {
+        let mut obstacles = self.methods(resource).filter_map(|(_, can)| can.obstacle());
+        obstacles.find(|why| {
+            matches!(
+                why,
+                CapabilityCause::Text(_)
+                    | CapabilityCause::NoDriver
+                    | CapabilityCause::DriverSilent { .. }
+            )
+        })
+    }
+
+    /// The reason why no method of the running guest moves `resource`.
+    fn obstacle(&self, resource: Resource) -> Option<&CapabilityCause> {
+        let blind = self
+            .found
+            .can
+            .balloon
+            .obstacle()
+            .filter(|why| resource == Resource::Memory && why.hides_memory_need());
+        let all: Option<Vec<_>> = self
+            .methods(resource)
+            .map(|(_, can)| can.obstacle())
+            .collect();
+        blind
+            .or_else(|| all?.first().copied())
+            .filter(|_| self.found.running)
+    }
+
+    /// The size with these `options`. A container without `cores` has all CPUs of its node.
+    fn size(&self, options: &ConfiguredOptions, resource: Resource) -> f64 {
+        let of_node = || match self.found.can.container.get(&Method::Cores) {
+            Some(Capability::Now { most, .. }) => Some(*most),
+            _ => None,
+        };
+        size_of(options, resource)
+            .or_else(of_node)
+            .map_or(1.0, Amount::value)
+    }
+
+    /// The largest size that the methods reach without a power cycle.
+    fn ceiling(&self, resource: Resource) -> f64 {
+        let size = self.size(self.configured, resource);
+        if !self.found.running {
+            return top(self.found.advice.growth_at_next_start, resource).unwrap_or(size);
+        }
+        if self.obstacle(resource).is_some() {
+            return size;
+        }
+        let config = &self.found.config;
+        let ceilings = self.methods(resource).filter_map(|(method, can)| {
+            let Capability::Now { most, .. } = can else {
+                return None;
+            };
+            // Proxmox VE refuses values that do not fit the pending ones.
+            let cap = match method {
+                Method::Vcpus | Method::Cores if self.has_fixed_cpu_limit() => size,
+                Method::Vcpus => config.useful_vcpus().min(config.next().max_vcpus()).into(),
+                Method::Balloon => config.next().memory.as_f64(),
+                _ => f64::INFINITY,
+            };
+            Some(most.value().min(cap))
+        });
+        ceilings.fold(size, f64::max)
+    }
+
+    /// Whether the guest has reached a CPU limit that the agent does not move.
+    fn has_fixed_cpu_limit(&self) -> bool {
+        let limit = self.configured.cpulimit;
+        self.own.cpu.method == CpuMethod::Vcpus
+            && limit.is_some()
+            && limit <= self.configured.cpu_size()
+    }
+
+    /// Whether the agent takes `resource` below the configured size. For a node that is low on memory, it reclaims only from VMs.
+    fn shrinks(&self, resource: Resource) -> bool {
+        let always = self.shrinks_always.contains(&resource);
+        let is_allowed = |method: Method| match method {
+            Method::Balloon => true,
+            Method::Dimm => self.own.memory.unplug,
+            Method::Cpulimit | Method::ContainerCpuLimit => {
+                always && self.next.unprepared().cpulimit.is_none()
+            }
+            Method::Vcpus | Method::Cores | Method::Limit => always,
+        };
+        self.obstacle(resource).is_none()
+            && self
+                .methods(resource)
+                .any(|(method, can)| can.shrinks() && is_allowed(method))
+    }
+
+    fn range(&self, resource: Resource) -> ScalingRange {
+        let size = self.size(&self.next.unprepared(), resource);
+        let [min, mut max] = Limits::widest(self.own, &self.next)
+            .of(resource)
+            .map(Amount::value);
+        let is_asked = self.own.maximum(resource, &self.next).is_some();
+        if !is_asked && size_of(&self.next, resource).is_none() {
+            max = size;
+        }
+        let most = self.ceiling(resource).min(max);
+        let plugs = self.own.uses(Method::Vcpus, &self.next)
+            && self.found.kind == GuestKind::Qemu
+            && Some(Cores::from_f64(most)) > self.next.cpu_size();
+        let mut range = ScalingRange {
+            resource,
+            size,
+            min,
+            max,
+            least: if self.shrinks(resource) {
+                min
+            } else {
+                size.max(min).min(most)
+            },
+            most,
+            shrinks_always: self.shrinks_always.contains(&resource),
+            needs_udev_rule: resource == Resource::Cpu
+                && plugs
+                && !self.onlines_vcpus
+                && !self.found.config.is_windows(),
+            gap: None,
+            needs_attention: false,
+            text: String::new(),
+        };
+        range.gap = self.gap(&range);
+        let lacks = is_asked && most < max;
+        let is_percentage = match resource {
+            Resource::Cpu => self.own.relative.cpu_max.is_some(),
+            Resource::Memory => self.own.relative.memory_max.is_some(),
+        };
+        range.needs_attention = match range.gap {
+            Some(Gap::PowerCycle { .. } | Gap::PreparationReverted | Gap::MaxBelowSize) => true,
+            Some(Gap::NotPrepared { .. } | Gap::PreparationDue) => lacks,
+            Some(Gap::FixedCores) => lacks && self.has_own_limits,
+            // A percentage in a profile asks only for what each guest can do.
+            Some(Gap::Blocked { .. } | Gap::NeedsCpuLimit) => {
+                lacks && (self.has_own_limits || !is_percentage)
+            }
+            _ => false,
+        };
+        range.text = range.sentence(self.found.vmid);
+        range
+    }
+
+    fn gap(&self, range: &ScalingRange) -> Option<Gap> {
+        let resource = range.resource;
+        let advice = &self.found.advice;
+        if self.is_off(resource) {
+            return Some(Gap::MethodOff);
+        }
+        let automatic = self.automatic.iter().find(|(of, _)| *of == resource);
+        if let Some((_, gap)) = automatic {
+            return Some(gap.clone());
+        }
+        if let Some(why) = self.unread(resource) {
+            return Some(Gap::Unknown {
+                why: why.to_string(),
+            });
+        }
+        let is_fixed = self.obstacle(resource).is_some() || self.methods(resource).next().is_none();
+        // vCPUs have no fractions, and the sockets get equal parts of the memory.
+        let tolerance = if resource == Resource::Cpu { 1.0 } else { 16.0 };
+        if range.most + tolerance > range.max && !is_fixed {
+            if self.own.mode != Mode::Auto {
+                return Some(Gap::NotAutomatic);
+            }
+            return (range.max < range.size).then_some(Gap::MaxBelowSize);
+        }
+
+        let next = top(advice.growth_at_next_start, resource)
+            .unwrap_or(range.most)
+            .min(range.max);
+        let prepared = top(advice.growth, resource).unwrap_or(next).min(range.max);
+        if prepared > next.max(range.most) {
+            return Some(Gap::NotPrepared { then: prepared });
+        }
+        if self.found.running
+            && self.gains_at_next_start(resource)
+            && (next > range.most || is_fixed)
+        {
+            return Some(Gap::PowerCycle { then: next });
+        }
+        Some(self.lasting_gap(range))
+    }
+
+    /// Whether pending options give the VM a higher ceiling or a further method for `resource`.
+    fn gains_at_next_start(&self, resource: Resource) -> bool {
+        let now = &self.found.config;
+        let next = now.next();
+        let adds = |feature| next.hotplug.contains(&feature) && !now.hotplug.contains(&feature);
+        self.found.kind == GuestKind::Qemu
+            && match resource {
+                Resource::Cpu => {
+                    adds(Hotplug::Cpu)
+                        || next.max_vcpus() > now.max_vcpus()
+                        || next.plugged_vcpus() > now.plugged_vcpus()
+                }
+                Resource::Memory => {
+                    adds(Hotplug::Memory)
+                        || next.memory > now.memory
+                        || next.has_balloon() && !now.has_balloon()
+                }
+            }
+    }
+
+    /// The gap that neither a preparation with these settings nor a power cycle closes.
+    fn lasting_gap(&self, range: &ScalingRange) -> Gap {
+        let resource = range.resource;
+        let found = self.found;
+        let wants_more = range.most < range.max;
+        let is_cpu = resource == Resource::Cpu;
+        if is_cpu
+            && wants_more
+            && found.config.is_windows()
+            && self.own.cpu.method != CpuMethod::Cpulimit
+        {
+            return Gap::NeedsCpuLimit;
+        }
+        let refusal = found
+            .advice
+            .obstacles
+            .get(&resource)
+            .filter(|_| wants_more)
+            .cloned();
+        if let Some(why) = refusal.or(self.obstacle(resource).map(ToString::to_string)) {
+            return Gap::Blocked { why };
+        }
+        let has_cores = self.configured.cores.is_some();
+        let why = match (found.kind, self.methods(resource).next()) {
+            _ if is_cpu && self.has_fixed_cpu_limit() => {
+                "`cpu.method: vcpus` does not raise its cpulimit; use `auto`"
+            }
+            (GuestKind::Lxc, None) if !is_cpu => "memory.method names a method of VMs",
+            (GuestKind::Lxc, None) if wants_more && has_cores => return Gap::FixedCores,
+            (GuestKind::Lxc, None) => "the container has no cpulimit to raise",
+            (GuestKind::Lxc, Some((Method::ContainerCpuLimit, _))) if has_cores => {
+                "its CPU limit ends at its cores; raise them with `pct set --cores`"
+            }
+            (GuestKind::Lxc, _) => "the node has no more",
+            _ if is_cpu => {
+                "the CPUs of its nodes, its affinity or its number of sockets allow no more"
+            }
+            _ => "its memory options allow no more; see `vm-autoscale prepare`",
+        };
+        Gap::Blocked {
+            why: why.to_owned(),
+        }
     }
 }

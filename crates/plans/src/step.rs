@@ -1,8 +1,10 @@
 //! The steps of a plan. Those that only write to /etc/pve are carried out here, on any [`SharedFiles`].
 
+use std::collections::BTreeMap;
+
 use vm_autoscale_cluster::restore::SetCommand;
-use vm_autoscale_cluster::{Denied, OwnedConfig, Repair, ResizePlan, SharedFiles};
-use vm_autoscale_model::{Actor, Mib, OutcomeCause, ReleaseWarning, Setting, Undone};
+use vm_autoscale_cluster::{Denied, OwnedConfig, PreparedRange, Repair, ResizePlan, SharedFiles};
+use vm_autoscale_model::{Actor, Mib, OutcomeCause, ReleaseWarning, Resource, Setting, Undone};
 
 /// One action on a guest.
 #[derive(Debug, Clone)]
@@ -71,6 +73,8 @@ pub enum RecordChange {
         /// Whether it also adds `deflate-on-oom`.
         deflates: bool,
     },
+    /// The VM is prepared for these limits.
+    EndPreparation(BTreeMap<Resource, PreparedRange>),
     /// These are the new configured values of the options that the agent has set.
     SetBaseline(Vec<Setting>),
     /// A container is about to get a new size.
@@ -89,6 +93,7 @@ impl RecordChange {
             Self::BeginPreparation { settings, deflates } => {
                 Ok(planned.record_intent(files, settings, *deflates)?)
             }
+            Self::EndPreparation(ranges) => Ok(planned.record_ranges(files, ranges)?),
             Self::SetBaseline(settings) => {
                 let values = (settings.iter())
                     .map(|setting| (setting.option.as_str(), Some(setting.value.as_str())));

@@ -189,7 +189,10 @@ fn prepare_for_12_gib() -> Prepare {
         vm: vm(),
         deflate_on_oom: false,
         only_needed: false,
-        limits: AdminLimits { cpu: None, memory },
+        limits: AdminLimits {
+            memory,
+            ..AdminLimits::default()
+        },
     };
     Prepare::new(order, false)
 }

@@ -113,7 +113,10 @@ pub struct Advice {
     pub lines: Vec<AdvisedOption>,
     /// The reasons why further options are not advised, one sentence each.
     pub not_advised: Vec<String>,
-    /// The first of these reasons for each resource.
+    /// The resources for which options are advised.
+    #[serde(skip)]
+    pub resources: BTreeSet<Resource>,
+    /// The first reason in `not_advised` for each resource.
     #[serde(skip)]
     pub obstacles: BTreeMap<Resource, String>,
     /// The effects that are unknown until they are tried, one sentence each.
@@ -126,6 +129,9 @@ pub struct Advice {
     /// How far the VM can grow with the advised options, if the caller has added it: see [`growth_range`].
     #[serde(skip)]
     pub growth: GrowthRange,
+    /// The same without the advised options.
+    #[serde(skip)]
+    pub growth_at_next_start: GrowthRange,
 }
 
 impl Advice {
@@ -286,9 +292,11 @@ impl<'a> Adviser<'a> {
         match self.places.start_obstacles(&self.config).first() {
             Some(Obstacle::Refused { why }) => {
                 self.advice.start = Start::Refused;
-                self.advice.not_advised.push(format!(
-                    "the VM does not start with its current settings: {why}"
-                ));
+                let why = format!("the VM does not start with its current settings: {why}");
+                self.advice
+                    .obstacles
+                    .extend(Resource::ALL.map(|resource| (resource, why.clone())));
+                self.advice.not_advised.push(why);
                 return self.advice;
             }
             Some(Obstacle::Unknown { why }) => {
@@ -380,6 +388,11 @@ impl<'a> Adviser<'a> {
         });
         match checked {
             Ok((step, next)) => {
+                if !step.is_empty() {
+                    self.advice
+                        .resources
+                        .insert(resource.unwrap_or(Resource::Memory));
+                }
                 self.advice.add_step(step);
                 self.config = next;
             }

@@ -19,7 +19,8 @@ use vm_autoscale_host::file::read_own;
 use vm_autoscale_model::{
     Actor, Allow, Amount, Capabilities, ChangeResult, Cores, Figures, Format, GuestKind, Hint,
     KnownPeak, MemoryCapacity, Method, Mib, Moment, NodeName, OpenWindow, Outlook, Pause, Plan,
-    Reading, Reason, Reclaimed, Resource, Snapshot, Stored, UserLimits, Verdict, VmId, VmName,
+    Problem, Reading, Reason, Reclaimed, Resource, ScalingRange, Snapshot, Stored, UserLimits,
+    Verdict, VmId, VmName,
 };
 
 pub use recommendation::Recommendation;
@@ -203,6 +204,9 @@ pub struct VmState {
     /// The resources of which the guest is starved, as in `vm-autoscale report`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub starved: Vec<Resource>,
+    /// The requested and the reachable range of each resource; absent until the agent of the guest's node has compared them.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    pub ranges: Arc<[ScalingRange]>,
     /// The CPU, in cores.
     pub cpu: ResourceState,
     /// The memory, in mebibytes.
@@ -298,6 +302,7 @@ impl VmState {
                 .unwrap_or_default(),
             allow: cpu.allow,
             starved: Vec::new(),
+            ranges: Arc::default(),
             cpu: ResourceState::new(kind, cpu, at, last(vm, Resource::Cpu)),
             memory,
         })
@@ -305,6 +310,15 @@ impl VmState {
 }
 
 impl State {
+    /// Whether the guest `vm` has ignored the last vCPUs that the agent plugged.
+    pub fn leaves_vcpus_offline(&self, vm: VmId) -> bool {
+        let mut own = self
+            .problems
+            .iter()
+            .filter(|problem| problem.vm == Some(vm));
+        own.any(|problem| Problem::from(problem.what.clone()) == Problem::OfflineVcpus(vm))
+    }
+
     /// The state after a tick. `last` returns the last change of one resource of a VM.
     pub fn new(
         agent: AgentState,

@@ -92,11 +92,23 @@ pub(super) fn print_heading(
             out.write_all(for_terminal(&heading).as_bytes())
         }
         Some(id) => {
+            for range in &guest.ranges {
+                out.write_all(
+                    for_terminal(&format!("{} {id}: {}\n", guest.kind, range.text)).as_bytes(),
+                )?;
+            }
             writeln!(
                 out,
                 "\nSettings of {} {id} while it is managed:",
                 guest.kind
             )?;
+            if !guest.limits.is_empty() {
+                writeln!(
+                    out,
+                    "(`manage` or `limits` overrides these settings: {})",
+                    guest.limits
+                )?;
+            }
             let mut excluded = loaded.settings.select.exclude.iter();
             if excluded.any(|entry| entry.includes_id(id)) {
                 writeln!(out, "(select.exclude lists this guest: it is not managed)")?;

@@ -44,6 +44,7 @@ pub(super) fn of_one(args: &Args, prepared: &Prepared) -> String {
     for (label, remark) in remarks(prepared) {
         text += &format!("{label}: {remark}.\n");
     }
+    text.extend(prepared.notes.iter().map(|note| format!("{note}\n")));
     text += &additions(args, std::slice::from_ref(prepared));
     if waits(prepared) {
         text += &format!("Waits for a power cycle: {}\n", prepared.pending.join(", "));
@@ -103,8 +104,21 @@ pub(super) fn of_many(args: &Args, selected: &[SelectedGuest], result: &Prepared
     for ((label, remark), guests) in by_remark {
         text += &format!("{label} for {}: {remark}.\n", guests.join(", "));
     }
+    text += &shared_notes(result.guests.iter());
     text += &additions(args, &result.guests);
     format!("{}\n\n{}", text.trim_end(), summary(args, result))
+}
+
+/// The main note of each guest. Equal notes appear once.
+pub(in crate::cli) fn shared_notes<'a>(guests: impl Iterator<Item = &'a Prepared>) -> String {
+    let mut by_note: BTreeMap<&String, Vec<VmId>> = BTreeMap::new();
+    for (vm, note) in guests.filter_map(|guest| Some((guest.vmid, guest.notes.first()?))) {
+        by_note.entry(note).or_default().push(vm);
+    }
+    by_note
+        .iter()
+        .map(|(note, vms)| format!("For {}: {note}\n", ranges(vms)))
+        .collect()
 }
 
 fn table(args: &Args, selected: &[SelectedGuest], result: &PreparedGuests) -> String {
@@ -235,7 +249,7 @@ fn range<T: Copy + Ord + Into<Amount>>(span: Option<Span<T>>) -> String {
 }
 
 /// The sentences about one guest, each with its label.
-pub(in crate::cli) fn remarks(prepared: &Prepared) -> impl Iterator<Item = (&'static str, String)> {
+fn remarks(prepared: &Prepared) -> impl Iterator<Item = (&'static str, String)> {
     let not_advised = prepared
         .not_advised
         .iter()

@@ -8,7 +8,9 @@ use crate::answer::{ApiProblem, Cancelled};
 use crate::call::Call;
 use crate::fields::NoFields;
 use crate::route::{CPU, DaemonChecks, MEMORY, Needs, Output, Route};
-use vm_autoscale_model::{AdminLimits, Bound, Command, Cores, Mib, RequestedLimits, Resource};
+use vm_autoscale_model::{
+    AdminLimits, Bound, Command, Cores, CpuMethod, Mib, RequestedLimits, Resource,
+};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -60,6 +62,8 @@ struct ManageBody {
     cpu: Option<RequestedLimits<Bound<Cores>>>,
     /// The limits of the memory, in MiB or as percentages. Needs Sys.Modify on /.
     memory: Option<RequestedLimits<Bound<Mib>>>,
+    /// The value for `cpu.method`; `auto` removes it. Needs Sys.Modify on /.
+    cpu_method: Option<CpuMethod>,
     /// Also set the options that the VM needs to reach its maximums. Needs the privileges of `prepare`.
     #[serde(default)]
     prepare: bool,
@@ -74,6 +78,7 @@ fn manage(
         profile,
         cpu,
         memory,
+        cpu_method,
         prepare,
         dry_run,
     }: ManageBody,
@@ -86,7 +91,11 @@ fn manage(
     Ok(Command::Manage {
         vmid,
         profile,
-        limits: AdminLimits { cpu, memory },
+        limits: AdminLimits {
+            cpu,
+            memory,
+            cpu_method,
+        },
         prepare,
         dry_run,
     })

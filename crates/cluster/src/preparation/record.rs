@@ -44,7 +44,7 @@ use serde::{Deserialize, Serialize};
 
 use super::percentage_base::Sizes;
 use crate::files::{FilesError, SharedFiles, check_format};
-use vm_autoscale_model::{Amount, Format, Moment, Resource, Stored, VmId};
+use vm_autoscale_model::{Amount, Format, Method, Moment, Resource, Stored, VmId};
 
 /// The directory of the records.
 pub(crate) const PREPARED: &str = "vm-autoscale/prepared";
@@ -68,6 +68,22 @@ pub(super) struct Record {
     /// The last value of each option that `rightsize`, an undo or a repair has written to the configuration file.
     #[serde(default)]
     pub(super) written: BTreeMap<String, Written>,
+    /// The limits of the last finished preparation. They outlast an undo.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) ranges: BTreeMap<Resource, PreparedRange>,
+}
+
+/// The limits for which a resource was prepared. With `prepare: true`, the agent does not prepare for the same ones again.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct PreparedRange {
+    /// The minimum, if one was set.
+    pub min: Option<Amount>,
+    /// The maximum, if one was set.
+    pub max: Option<Amount>,
+    /// The method that the preparation was for.
+    pub method: Method,
+    /// Whether an obstacle, such as a silent balloon driver, prevented all growth.
+    pub was_blocked: bool,
 }
 
 /// The changes that `--undo` reverts.

@@ -149,8 +149,9 @@ impl OwnedConfig {
     pub fn undo(&self, files: &impl SharedFiles, runs: bool) -> Result<Undone, Denied> {
         let mut record = self.preparation(files)?;
         let (values, undone) = self.earlier_values(&record);
+        let onlined_vcpus = std::mem::take(&mut record.changes.onlines_vcpus);
         if record.changes.options.is_empty() && !record.changes.deflate_on_oom {
-            if std::mem::take(&mut record.changes.onlines_vcpus) {
+            if onlined_vcpus {
                 record.write(files, self.vm)?;
             }
             return Ok(undone);

@@ -15,6 +15,7 @@ mod problem;
 mod reason;
 mod release_warning;
 mod rule;
+mod scaling_range;
 mod text;
 mod vcpus;
 

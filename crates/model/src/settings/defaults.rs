@@ -80,6 +80,7 @@ impl Default for VmSettings {
             relative: crate::RelativeLimits::default(),
             guest_agent: GuestAgentUse::Auto,
             has_own_cpu_max: false,
+            prepare: false,
             watch_first: Duration::from_secs(3600),
             hand_hold: Duration::from_secs(3600),
             cooldown: Cooldown {

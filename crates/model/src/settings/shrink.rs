@@ -49,18 +49,24 @@ impl VmSettings {
 
     fn is_sized_by_admin(&self) -> bool {
         let is_other = |policy| policy != PolicyKind::Adaptive;
+        self.has_minimum()
+            || is_other(self.policy)
+            || self
+                .schedule
+                .iter()
+                .any(|window| window.sets.policy.is_some_and(is_other))
+    }
+
+    /// Whether a minimum is set for any resource, also in a window of the schedule.
+    pub(super) fn has_minimum(&self) -> bool {
         let has_min =
-            |shares: &RelativeLimits| shares.cpu_min.is_some() || shares.memory_min.is_some();
+            |limits: &RelativeLimits| limits.cpu_min.is_some() || limits.memory_min.is_some();
         let in_window = |Window { sets, .. }: &Window| {
-            sets.cpu_min.is_some()
-                || sets.memory_min.is_some()
-                || has_min(&sets.relative)
-                || sets.policy.is_some_and(is_other)
+            sets.cpu_min.is_some() || sets.memory_min.is_some() || has_min(&sets.relative)
         };
         self.cpu.min.is_some()
             || self.memory.min.is_some()
             || has_min(&self.relative)
-            || is_other(self.policy)
             || self.schedule.iter().any(in_window)
     }
 }

@@ -1,0 +1,103 @@
+//! The line about the range of one resource.
+
+use super::vcpus::{ADD_UDEV_RULE, cpu_limit_offer};
+use crate::{Gap, Resource, ScalingRange, VmId};
+
+impl ScalingRange {
+    /// The line for the guest `vm`, which continues its name: "memory can reach 2 of the 16 GiB that you allow. Run …"
+    pub fn sentence(&self, vm: VmId) -> String {
+        let resource = self.resource;
+        let key = resource.key();
+        let [size, max] = [self.size, self.max].map(|value| resource.amount(value));
+        let Some(gap) = &self.gap else {
+            return format!("{resource} {}{}.", self.growth(), self.shrinking());
+        };
+        let reach = self.shortfall();
+        let gain = |then: f64| {
+            if self.most < then && then < self.max {
+                format!(" to reach {}", resource.amount(then))
+            } else {
+                String::new()
+            }
+        };
+        let prepare = format!("`vm-autoscale manage {vm} --prepare`");
+        match gap {
+            Gap::NotPrepared { then } => format!(
+                "{reach}. Run {prepare} or set `prepare: true`, then power-cycle the VM{}.",
+                gain(*then)
+            ),
+            Gap::PreparationDue => {
+                format!("{reach}. The running agent prepares the VM as soon as it may change it.")
+            }
+            Gap::PreparationReverted => format!(
+                "{resource} is no longer prepared for the {max} that you allow, and the agent prepares each range only once. \
+                 Run {prepare}, or remove `prepare: true`."
+            ),
+            Gap::PowerCycle { then } => format!("{reach}. Run `qm reboot {vm}`{}.", gain(*then)),
+            Gap::OfflineVcpus => format!(
+                "{reach}: the guest leaves new vCPUs offline. Run this in the guest: `{ADD_UDEV_RULE}`"
+            ),
+            Gap::NeedsCpuLimit => format!(
+                "{reach}: Proxmox VE plugs vCPUs only into Linux. {}.",
+                cpu_limit_offer(vm)
+            ),
+            Gap::FixedCores => {
+                format!("{reach}. Set `prepare: true` to let its cores follow cpu.max.")
+            }
+            Gap::MaxBelowSize => format!(
+                "{resource} has a maximum of {max}, below the configured {size}, so the agent takes {resource} away, and does not \
+                 return it under load. If you meant growth, raise {key}.max, for example to 200%."
+            ),
+            Gap::NotAutomatic => format!(
+                "{resource} changes only when you run `vm-autoscale apply {vm}`: the mode is not auto."
+            ),
+            Gap::MethodOff => format!("{resource} stays at {size}: {key}.method is off."),
+            Gap::Blocked { why } => format!("{reach}: {why}."),
+            Gap::Unknown { why } => format!("the range of {resource} is not known yet: {why}."),
+        }
+    }
+
+    /// `memory can reach 2 of the 16 GiB that you allow`
+    fn shortfall(&self) -> String {
+        let resource = self.resource;
+        let [most, max] = [self.most, self.max].map(|value| resource.amount(value));
+        if self.most >= self.max {
+            return format!("{resource} stays at {}", resource.amount(self.size));
+        }
+        let most = most.to_string();
+        let part = match most.split_once(' ') {
+            Some((number, unit))
+                if resource == Resource::Cpu || max.to_string().ends_with(unit) =>
+            {
+                number
+            }
+            _ => &most,
+        };
+        format!("{resource} can reach {part} of the {max} that you allow")
+    }
+
+    fn growth(&self) -> String {
+        let max = self.resource.amount(self.max);
+        if self.max <= self.size {
+            format!(
+                "has its maximum of {max} (raise it with `manage --max-{}`)",
+                self.resource.key()
+            )
+        } else if self.needs_udev_rule {
+            format!("can reach the {max} that you allow if the guest brings new vCPUs online")
+        } else {
+            format!("can reach the {max} that you allow")
+        }
+    }
+
+    fn shrinking(&self) -> String {
+        let least = self.resource.amount(self.least);
+        if self.least >= self.size {
+            String::new()
+        } else if self.shrinks_always {
+            format!(", and shrinks to {least} when usage stays low")
+        } else {
+            format!(", and shrinks to {least} only if the node is low on memory")
+        }
+    }
+}

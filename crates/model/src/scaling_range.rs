@@ -1,0 +1,88 @@
+//! The range that the limits of a guest ask for, beside the one that it can reach. Every screen and the journal show this.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{Resource, VmId};
+
+/// The requested and the reachable range of one resource, in cores or MiB.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ScalingRange {
+    /// The resource.
+    pub resource: Resource,
+    /// The configured size, without the overhead of a ceiling.
+    pub size: f64,
+    /// The lowest minimum of the limits.
+    pub min: f64,
+    /// The highest maximum of the limits.
+    pub max: f64,
+    /// The smallest size that the agent can give.
+    pub least: f64,
+    /// The largest size that the agent can give; for a stopped guest, after its next start.
+    pub most: f64,
+    /// Whether the guest goes below its configured size also on a node with free capacity.
+    pub shrinks_always: bool,
+    /// Whether growth depends on the guest, which must bring new vCPUs online by itself.
+    pub needs_udev_rule: bool,
+    /// What separates the two ranges.
+    pub gap: Option<Gap>,
+    /// Whether somebody should act.
+    pub needs_attention: bool,
+    /// All of this in one line, with the step that closes the gap.
+    pub text: String,
+}
+
+/// The reason why a guest does not scale as its limits ask.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "code", rename_all = "snake_case")]
+pub enum Gap {
+    /// The VM lacks options that `prepare` sets.
+    NotPrepared {
+        /// The largest size with these options.
+        then: f64,
+    },
+    /// The same with `prepare: true`: the agent is about to set them.
+    PreparationDue,
+    /// With `prepare: true`, an undo or another tool has taken the options back.
+    PreparationReverted,
+    /// The options are pending.
+    PowerCycle {
+        /// The largest size after the power cycle.
+        then: f64,
+    },
+    /// The guest has ignored the last plugged vCPUs.
+    OfflineVcpus,
+    /// The VM gets more CPU only with `cpu.method: cpulimit`.
+    NeedsCpuLimit,
+    /// `cores` of the container follows the maximum only with `prepare: true`.
+    FixedCores,
+    /// The maximum is below the configured size.
+    MaxBelowSize,
+    /// The mode is not `auto`.
+    NotAutomatic,
+    /// The method is `off`.
+    MethodOff,
+    /// No preparation helps.
+    Blocked {
+        /// The obstacle.
+        why: String,
+    },
+    /// A reading is missing.
+    Unknown {
+        /// The reason.
+        why: String,
+    },
+}
+
+impl ScalingRange {
+    /// Adds that the guest `vm` has ignored plugged vCPUs, which only the running agent knows. A pending power cycle can
+    /// already be the remedy.
+    pub fn note_offline_vcpus(&mut self, vm: VmId) {
+        if self.resource == Resource::Cpu && !matches!(self.gap, Some(Gap::PowerCycle { .. })) {
+            self.most = self.most.min(self.size);
+            self.gap = Some(Gap::OfflineVcpus);
+            self.needs_attention = true;
+            self.text = self.sentence(vm);
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! `prepare: true`: which resources of a VM the agent prepares by itself.
+//!
+//! Each preparation records the limits that it was for. The agent prepares only while the limits differ from that record, so
+//! it does so once on whichever node, and never sets again what an undo or another tool has taken back.
+
+use std::collections::BTreeMap;
+
+use vm_autoscale_cluster::PreparedRange;
+use vm_autoscale_model::{
+    ConfiguredOptions, CpuMethod, MemoryMethod, Method, Resource, VmSettings,
+};
+use vm_autoscale_pve::Advice;
+use vm_autoscale_pve::advice::resize::size_of;
+
+use crate::reach::top;
+
+/// The record of a preparation for each resource.
+pub(super) type Ranges = BTreeMap<Resource, PreparedRange>;
+
+/// The record for following `advice` in a VM with the settings `own` and the options `next`.
+pub(super) fn ranges(own: &VmSettings, next: &ConfiguredOptions, advice: &Advice) -> Ranges {
+    let cpu = match own.cpu.method {
+        CpuMethod::Off => None,
+        CpuMethod::Cpulimit => Some(Method::Cpulimit),
+        CpuMethod::Auto | CpuMethod::Vcpus => Some(Method::Vcpus),
+    };
+    let memory = match own.memory.method {
+        MemoryMethod::Off => None,
+        MemoryMethod::Dimm => Some(Method::Dimm),
+        MemoryMethod::Auto | MemoryMethod::Balloon => Some(Method::Balloon),
+    };
+    let range = |method: Method| {
+        let resource = method.resource();
+        let grows = top(advice.growth, resource) > size_of(next, resource).map(|size| size.value());
+        let range = PreparedRange {
+            min: own.minimum(resource, next),
+            max: own.maximum(resource, next),
+            method,
+            was_blocked: !grows && advice.obstacles.contains_key(&resource),
+        };
+        (resource, range)
+    };
+    cpu.into_iter().chain(memory).map(range).collect()
+}
+
+/// The resources whose `wanted` range is not the `recorded` one, or whose obstacle has gone since.
+pub(super) fn due(wanted: &Ranges, recorded: &Ranges) -> Vec<Resource> {
+    let is_done = |wanted: &PreparedRange, done: &PreparedRange| {
+        (wanted.min, wanted.max, wanted.method) == (done.min, done.max, done.method)
+            && (wanted.was_blocked || !done.was_blocked)
+    };
+    let open = wanted.iter().filter(|(resource, wanted)| {
+        !recorded
+            .get(resource)
+            .is_some_and(|done| is_done(wanted, done))
+    });
+    open.map(|(resource, _)| *resource).collect()
+}

@@ -1,0 +1,296 @@
+//! Keeps the requested and the reachable range of each managed guest, writes their changes to the journal, and starts the
+//! preparations that `prepare: true` asks for.
+//!
+//! A guest is assessed when something has changed on which its ranges depend. That uses the readings of the last tick, and
+//! reads /etc/pve in a thread of its own.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::{Discriminant, discriminant};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::next_start::{is_free, state_of};
+use super::{Context, Daemon, assess, prepare, queue};
+use vm_autoscale_host::pools;
+use vm_autoscale_model::{
+    CapabilityCause, ConfiguredOptions, Gap, GuestKind, Power, Reason, Resource, ScalingRange,
+    Settings, Snapshot, UserLimits, VmId, VmView,
+};
+use vm_autoscale_plans::Assessment;
+use vm_autoscale_pve::VmConfig;
+use vm_autoscale_record::{HourlyWarnings, State, without_numbers};
+
+/// The most guests in one pass, so that it ends within its time limit on a large node.
+const AT_A_TIME: usize = 32;
+/// The pause after a failed assessment or preparation, and before a guest with a gap is assessed again. A gap also depends on
+/// the other nodes and on the schedule.
+const AGAIN_AFTER: Duration = Duration::from_secs(60);
+
+/// The ranges of the managed guests of this node.
+#[derive(Default)]
+pub(crate) struct Ranges {
+    guests: BTreeMap<VmId, GuestRanges>,
+    /// The settings of the last tick.
+    settings: Option<Arc<Settings>>,
+    is_running: bool,
+    is_preparing: bool,
+    /// The guests whose section has no effect, as far as the journal has them.
+    unused_sections: BTreeSet<VmId>,
+    failures: HourlyWarnings,
+}
+
+#[derive(Default)]
+struct GuestRanges {
+    /// The facts of the last assessment; `None` if it is outdated.
+    facts: Option<Facts>,
+    again: Option<Instant>,
+    ranges: Arc<[ScalingRange]>,
+    /// The last line of each resource in the journal.
+    logged: BTreeMap<Resource, String>,
+    /// Whether the guest was managed at the start of the agent, which would otherwise log two lines for each guest.
+    is_from_start: bool,
+    is_preparation_due: bool,
+    failed: Option<Instant>,
+}
+
+/// What the ranges of a guest depend on, besides the settings.
+#[derive(PartialEq)]
+struct Facts {
+    config: SameConfig,
+    configured: ConfiguredOptions,
+    limits: Option<UserLimits>,
+    obstacles: [Option<Discriminant<CapabilityCause>>; 3],
+    leaves_vcpus_offline: bool,
+}
+
+/// A configuration that is cheap to compare as long as the observer has not read it again.
+struct SameConfig(Arc<VmConfig>);
+
+impl PartialEq for SameConfig {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0) || self.0 == other.0
+    }
+}
+
+impl Ranges {
+    /// Adds the ranges to the guests in `state`.
+    pub(crate) fn fill_in(&self, state: &mut State) {
+        for vm in &mut state.vms {
+            if let Some(guest) = self.guests.get(&vm.vmid) {
+                vm.ranges = Arc::clone(&guest.ranges);
+            }
+        }
+    }
+
+    /// Has `vm` assessed again, because a command can have changed its record.
+    pub(super) fn outdate(&mut self, vm: VmId) {
+        if let Some(guest) = self.guests.get_mut(&vm) {
+            guest.facts = None;
+        }
+    }
+}
+
+/// Follows the tick that has read `snapshot`. A tick without a change reads nothing.
+pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
+    if daemon.state().is_none()
+        || daemon.queue().is_closed
+        || snapshot.cluster.quorate.get().is_none()
+    {
+        return;
+    }
+    let context = daemon.context();
+    let mut ranges = std::mem::take(&mut daemon.queue().ranges);
+    let earlier = ranges.settings.replace(Arc::clone(&context.settings));
+    if earlier
+        .as_ref()
+        .is_some_and(|earlier| !Arc::ptr_eq(earlier, &context.settings))
+    {
+        ranges
+            .guests
+            .values_mut()
+            .for_each(|guest| guest.facts = None);
+    }
+    warn_of_unused_sections(daemon, &context.settings, &mut ranges.unused_sections);
+    ranges.guests.retain(|vm, _| {
+        snapshot
+            .vms
+            .get(vm)
+            .is_some_and(|vm| vm.owner == snapshot.node)
+    });
+
+    let now = Instant::now();
+    let mut to_assess = Vec::new();
+    let mut to_prepare = None;
+    for vm in snapshot.vms.values().filter(|vm| vm.owner == snapshot.node) {
+        let new = || GuestRanges {
+            is_from_start: earlier.is_none(),
+            ..GuestRanges::default()
+        };
+        let guest = ranges.guests.entry(vm.id).or_insert_with(new);
+        if !is_free(daemon, vm.id) || matches!(vm.power, Power::Unknown(_)) {
+            continue;
+        }
+        let has_rested = guest
+            .failed
+            .is_none_or(|failed| now >= failed + AGAIN_AFTER);
+        if guest.is_preparation_due
+            && has_rested
+            && to_prepare.is_none()
+            && may_prepare(vm, snapshot)
+        {
+            to_prepare = Some(vm.id);
+            continue;
+        }
+        let facts = facts(daemon, vm, snapshot);
+        let is_due = facts != guest.facts || guest.again.is_some_and(|again| now >= again);
+        if is_due && !ranges.is_running && to_assess.len() < AT_A_TIME {
+            let readings = daemon.guests().vm_readings(vm.id);
+            if readings.is_some() || vm.kind() == GuestKind::Lxc {
+                guest.facts = facts;
+                guest.again = Some(now + AGAIN_AFTER);
+                to_assess.push((vm.id, readings));
+            }
+        }
+    }
+    ranges.is_running |= !to_assess.is_empty();
+    daemon.queue().ranges = ranges;
+    if let Some(vm) = to_prepare {
+        start_preparation(daemon, vm);
+    }
+    if to_assess.is_empty() {
+        return;
+    }
+
+    let Context {
+        layout,
+        node,
+        settings,
+        ..
+    } = context;
+    // Other parts report the files and the settings that cannot be used.
+    let assess =
+        move |(vm, readings)| Some((vm, assess(&layout, &node, &settings, vm, readings).ok()?));
+    let work = pools::RANGES.run(move || Vec::from_iter(to_assess.into_iter().filter_map(assess)));
+    queue::spawn(daemon, work, |daemon, found| {
+        daemon.queue().ranges.is_running = false;
+        for (vm, assessment) in found.unwrap_or_default() {
+            accept(daemon, vm, assessment);
+        }
+    });
+}
+
+fn facts(daemon: &dyn Daemon, vm: &VmView, snapshot: &Snapshot) -> Option<Facts> {
+    Some(Facts {
+        config: SameConfig(Arc::clone(daemon.guests().config(vm.id)?)),
+        configured: vm.configured_options,
+        limits: snapshot.limits.get(&vm.id).cloned(),
+        obstacles: [&vm.can.vcpus, &vm.can.balloon, &vm.can.dimm]
+            .map(|can| can.obstacle().map(discriminant)),
+        leaves_vcpus_offline: daemon.state()?.leaves_vcpus_offline(vm.id),
+    })
+}
+
+/// Whether nothing forbids a change of `vm`. A guest that boots waits, so that one preparation covers its memory too.
+fn may_prepare(vm: &VmView, snapshot: &Snapshot) -> bool {
+    let cluster = &snapshot.cluster;
+    cluster.quorate.get() == Some(true)
+        && cluster.pause.is_none()
+        && vm.lock.is_none()
+        && vm.hold.is_none()
+        && vm.unreadable.is_none()
+        && matches!(vm.power, Power::Running | Power::Stopped)
+        && !vm.cpu.is_booting
+}
+
+/// Prepares one VM at a time, which leaves the other slots for `qm` to the scale-ups.
+fn start_preparation(daemon: &mut dyn Daemon, vm: VmId) {
+    if std::mem::replace(&mut daemon.queue().ranges.is_preparing, true) {
+        return;
+    }
+    prepare::start_automatic(daemon, vm, move |daemon, failure| {
+        let ranges = &mut daemon.queue().ranges;
+        ranges.is_preparing = false;
+        if let Some(guest) = ranges.guests.get_mut(&vm) {
+            guest.is_preparation_due = false;
+            guest.failed = failure.as_ref().map(|_| Instant::now());
+        }
+        if let Some(why) = failure
+            && ranges
+                .failures
+                .is_new(&format!("{vm} {}", without_numbers(&why)))
+        {
+            tracing::warn!(
+                VMID = vm.get(),
+                "VM {vm} is not prepared: {why}; the agent tries again every minute"
+            );
+        }
+    });
+}
+
+/// Stores the `assessment` of `vm`, and logs the lines that have changed.
+fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
+    let kind = daemon.kind_of(vm);
+    let runs = state_of(daemon, vm).is_some_and(|state| state.memory.reason != Reason::NotRunning);
+    let Some(guest) = daemon.queue().ranges.guests.get_mut(&vm) else {
+        return;
+    };
+    let Some(facts) = &guest.facts else {
+        return;
+    };
+    guest.is_preparation_due = assessment.is_preparation_due();
+    let mut ranges = assessment.reach.ranges;
+    for range in &mut ranges {
+        if facts.leaves_vcpus_offline {
+            range.note_offline_vcpus(vm);
+        }
+        // A power cycle is not worth a line, and offline vCPUs are logged as a problem.
+        let is_passing = match range.gap {
+            Some(Gap::Unknown { .. } | Gap::OfflineVcpus) => true,
+            _ => !runs && !range.needs_attention,
+        };
+        if is_passing {
+            continue;
+        }
+        let is_news = match guest.logged.insert(range.resource, range.text.clone()) {
+            Some(logged) => logged != range.text,
+            None => !guest.is_from_start || range.needs_attention || range.max > range.size,
+        };
+        if is_news && range.needs_attention && range.gap != Some(Gap::PreparationDue) {
+            tracing::warn!(VMID = vm.get(), "{kind} {vm}: {}", range.text);
+        } else if is_news {
+            tracing::info!(VMID = vm.get(), "{kind} {vm}: {}", range.text);
+        }
+    }
+    let has_gap = ranges.iter().any(|range| range.most < range.max);
+    guest.again = guest.again.filter(|_| has_gap);
+    guest.ranges = ranges.into();
+}
+
+/// Warns once about each section under `vms` whose guest does not exist, or is on this node and not managed.
+fn warn_of_unused_sections(daemon: &dyn Daemon, settings: &Settings, warned: &mut BTreeSet<VmId>) {
+    let guests = daemon.guests();
+    let earlier = std::mem::take(warned);
+    for vm in settings
+        .vms
+        .keys()
+        .copied()
+        .filter(|vm| state_of(daemon, *vm).is_none())
+    {
+        let why = if guests.exists(vm) {
+            let guest = guests.candidate(vm).filter(|_| guests.is_here(vm));
+            guest.and_then(|guest| settings.unused_section(&guest))
+        } else {
+            Some(
+                "has settings, but this cluster has no such guest: correct or remove its section"
+                    .to_owned(),
+            )
+        };
+        let Some(why) = why else { continue };
+        warned.insert(vm);
+        if !earlier.contains(&vm) {
+            tracing::warn!(VMID = vm.get(), "{} {vm} {why}", daemon.kind_of(vm));
+        }
+    }
+}
