@@ -30,6 +30,7 @@ pub(super) fn convert(
 ) -> Result<(), ImportError> {
     limits(&mut root, converter);
     mode(&mut root, converter);
+    hotplug(&mut root, converter);
     thresholds(&mut root, converter);
     cooldown(&mut root, converter);
     host_limits(root.section("host_limits"), converter);
@@ -198,9 +199,21 @@ fn thresholds(root: &mut Section<'_>, converter: &mut Converter) {
     section.finish();
 }
 
+fn hotplug(root: &mut Section<'_>, converter: &mut Converter) {
+    let hotplug = root.value::<Flag>("auto_configure_hotplug");
+    let why = "the agent sets CPU hotplug and a higher memory ceiling once, instead of memory hotplug; each VM then needs one power cycle";
+    let why = hotplug.as_ref().filter(|it| it.value.0).map(|_| why);
+    converter.value(
+        hotplug.as_ref(),
+        "profiles.imported.prepare",
+        |flag| flag.0.to_string(),
+        why,
+    );
+}
+
 /// Converts the waits. The old agent measured once in `check_interval` and then changed one step at most; it waited
 /// `scale_cooldown` after a change; and it shrank after `scale_down_after_cycles` low measurements in a row. This agent
-/// measures every second, so only the waits remain.
+/// measures every second and grows at once, so only the wait before a shrink remains.
 fn cooldown(root: &mut Section<'_>, converter: &mut Converter) {
     let seconds = || Number(0.0)..=Number(DAY);
     let interval = root.ranged("check_interval", seconds());
@@ -210,36 +223,23 @@ fn cooldown(root: &mut Section<'_>, converter: &mut Converter) {
         written.as_ref().map_or(default, |written| written.value.0)
     };
     let every = or(&interval, CHECK_INTERVAL);
-    let up = every.max(or(&cooldown, SCALE_COOLDOWN)).ceil();
-    let down = (every * or(&cycles, LOW_CYCLES)).max(up).min(DAY).ceil();
+    let after_change = every.max(or(&cooldown, SCALE_COOLDOWN)).ceil();
+    let down = (every * or(&cycles, LOW_CYCLES))
+        .max(after_change)
+        .min(DAY)
+        .ceil();
 
-    // Attribute each wait to the first of its old keys that the file sets.
-    let line = |keys: &[&Option<Spanned<Number>>]| {
-        let written = keys.iter().find_map(|key| key.as_ref());
-        written.map(|written| written.place.line)
-    };
-    let up_line = line(&[&cooldown, &interval]);
-    let down_line = line(&[&cooldown, &interval, &cycles]);
-    let longer = "maximum of scale_cooldown and scale_down_after_cycles × check_interval";
-    for (key, wait, line, from) in [
-        (
-            "up",
-            up,
-            up_line,
-            "maximum of scale_cooldown and check_interval",
-        ),
-        ("down", down, down_line, longer),
-    ] {
-        let key = format!("profiles.imported.cooldown.{key}");
-        let wait = Value::new(key, format!("{wait}s"), (line, from.to_owned()));
-        let why = "the old defaults are check_interval 300, scale_cooldown 300 and scale_down_after_cycles 2";
-        converter.draft.add(wait.new_meaning(why));
-    }
+    // Attribute the wait to the first of its old keys that the file sets.
+    let written = [&cooldown, &interval, &cycles].into_iter().flatten().next();
+    let from = "maximum of scale_cooldown and scale_down_after_cycles × check_interval";
+    let from = (written.map(|written| written.place.line), from.to_owned());
+    let wait = Value::new("profiles.imported.cooldown.down", format!("{down}s"), from);
+    let why = "only a shrink waits; the old defaults are check_interval 300, scale_cooldown 300 and scale_down_after_cycles 2";
+    converter.draft.add(wait.new_meaning(why));
 
     // Report the old keys whose meaning has changed.
     if let Some(interval) = interval {
-        let why = "the agent measures and decides every second; profiles.imported.cooldown sets the time between two \
-            steps";
+        let why = "the agent measures and decides every second; profiles.imported.cooldown.down sets the time before a shrink";
         converter.line(
             interval.place.line,
             LineResult::NewMeaning,
@@ -272,22 +272,6 @@ fn without_equivalent(root: &mut Section<'_>, converter: &mut Converter) {
             let why = "the agent runs on the node and does not use SSH";
             converter.line(written.place.line, LineResult::NotNeeded, key, why);
         }
-    }
-    if let Some(hotplug) = root.value::<Flag>("auto_configure_hotplug") {
-        let why = match hotplug.value.0 {
-            true => {
-                "the agent does not change hotplug settings by itself: use `vm-autoscale prepare VMID`"
-            }
-            false => {
-                "this agent does not change hotplug settings either: only `vm-autoscale prepare VMID` does"
-            }
-        };
-        converter.line(
-            hotplug.place.line,
-            LineResult::NewMeaning,
-            &hotplug.path,
-            why,
-        );
     }
     let log = root.section("logging");
     if !log.is_empty() {
