@@ -11,7 +11,7 @@ use serde_json::json;
 use super::output::OutputFormat;
 use super::selection::{SelectedGuest, Selection};
 use super::{CommandResult, Exit, Failure, agent, block_on, print_stderr, show};
-use crate::commands::{PrepareOrder, offline};
+use crate::commands::{NodeLock, PrepareOrder, offline};
 use vm_autoscale_api::Prepared;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::Start;
@@ -123,7 +123,12 @@ fn prepare(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<Prepar
         limits: Default::default(),
     };
     match args.writes() {
-        true if args.offline => Ok(block_on(offline::prepare(layout, order, args.undo))??),
+        true if args.offline => Ok(block_on(offline::prepare(
+            &NodeLock::take(layout)?,
+            layout,
+            order,
+            args.undo,
+        ))??),
         true => {
             let path = format!("guests/{}/{}/prepare", guest.kind.key(), guest.id);
             let fields = json!({ "undo": args.undo, "deflate_on_oom": order.deflate_on_oom, "only_needed": order.only_needed });

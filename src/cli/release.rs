@@ -4,6 +4,7 @@
 //! that at its next tick. `manage` opts the guest in again.
 
 mod capacity;
+mod preparation;
 mod requested;
 
 use hyper::Method;
@@ -25,7 +26,7 @@ use vm_autoscale_model::{GuestKind, VmId};
 use vm_autoscale_record::logging;
 
 const AFTER_HELP: &str = "The emergency stop is `vm-autoscale pause`, then `vm-autoscale release --all`. A guest stays \
-    released until `vm-autoscale manage`, even if select.vms lists it. The settings of `prepare` stay. A VM whose configured size \
+    released until `vm-autoscale manage`, even if select.vms lists it. The settings of `prepare` stay without --undo-prepare. A VM whose configured size \
     does not fit into the node stays managed until enough memory is free; the exit code is then 3.";
 
 #[derive(Debug, clap::Args)]
@@ -41,6 +42,9 @@ pub(super) struct Args {
     /// Restore the configured memory even if the node has too little free; its OOM killer can then end VMs
     #[arg(long, conflicts_with = "cancel")]
     force: bool,
+    /// Also revert the options that `prepare` has set; a running VM then needs a power cycle (`qm reboot`)
+    #[arg(long, conflicts_with_all = ["cancel", "cluster"])]
+    undo_prepare: bool,
     /// Cancel a release that is not finished
     #[arg(long, conflicts_with = "offline")]
     pub(super) cancel: bool,
@@ -114,7 +118,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         let cancelled = cancel(vm, kind, layout)?;
         return Ok(show(format, &cancelled, || cancelled_line(kind, vm)));
     }
-    let Progress::Ended(result) = release(vm, kind, args.force, offline, layout)? else {
+    let Progress::Ended(result) = release(vm, kind, args, offline, layout)? else {
         let advice = capacity::advice(layout, &[vm], offline.is_some());
         return Err(Failure::attention(advice));
     };
@@ -228,6 +232,13 @@ fn release_many(
 ) -> CommandResult {
     let node = vm_autoscale_pve::node_name(layout)?;
     let mut guests = offline::managed_or_changed(layout)?;
+    if args.undo_prepare {
+        for vm in preparation::prepared_vms(layout, &node)? {
+            if guests.iter().all(|(known, ..)| *known != vm) {
+                guests.push((vm, GuestKind::Qemu, node.clone()));
+            }
+        }
+    }
     let mut summary = Summary::default();
     if !args.selection.all {
         let mut selected = args.selection.resolve(layout)?;
@@ -267,7 +278,7 @@ fn release_many(
     for (vm, kind, owner) in guests {
         // Only a guest's own node releases it, so a guest of another node needs a request.
         let result = match owner == node {
-            true => release(vm, kind, args.force, offline, layout),
+            true => release(vm, kind, args, offline, layout),
             false => {
                 request_remote_release(vm, kind, args.force, offline, layout).map(Progress::Ended)
             }
@@ -336,11 +347,12 @@ fn request_remote_release(
 fn release(
     vm: VmId,
     kind: GuestKind,
-    force: bool,
+    args: &Args,
     offline: Option<&NodeLock>,
     layout: &Layout,
 ) -> Result<Progress, Failure> {
-    let reply = match offline {
+    let force = args.force;
+    let mut reply = match offline {
         Some(lock) => block_on(offline::release(lock, layout, vm, kind, force))??,
         None => agent::send(
             layout,
@@ -349,6 +361,14 @@ fn release(
             fields(json!({}), force),
         )?,
     };
+    if args.undo_prepare && kind == GuestKind::Qemu {
+        match &mut reply {
+            Reply::Done(released) => preparation::undo(released, offline, layout),
+            Reply::Waiting(_) => print_stderr(format_args!(
+                "VM {vm} stays prepared for now; repeat the command when its release has finished"
+            )),
+        }
+    }
     let waiting = match reply {
         Reply::Done(released) => return Ok(Progress::Ended(GuestResult::Released(released))),
         Reply::Waiting(waiting) if waiting.lacks.is_some() => return Ok(Progress::LacksMemory),
@@ -435,6 +455,19 @@ fn text(released: &Released, is_alone: bool) -> String {
                 released.vmid
             );
         }
+    }
+    if let Some(undone) = &released.undone {
+        for (label, options) in [
+            ("gets back from before prepare", &undone.restored),
+            ("keeps what was changed after prepare", &undone.kept),
+        ] {
+            if !options.is_empty() {
+                text += &format!("  {label}: {}\n", options.join(", "));
+            }
+        }
+    }
+    for note in &released.notes {
+        text += &format!("  note {note}\n");
     }
     for warning in &released.attention {
         text += &format!("  WARN {warning}\n");

@@ -314,13 +314,13 @@ pub(crate) async fn show_preparation(
 /// Makes the settings that [`show_preparation`] shows, or takes them back if this `is_undo`.
 ///
 /// # Errors
-/// A daemon runs, the VM is not on this node or cannot be read, or `qm` failed.
+/// The VM is not on this node or cannot be read, or `qm` failed.
 pub(crate) async fn prepare(
+    _lock: &NodeLock,
     layout: &Layout,
     order: PrepareOrder,
     is_undo: bool,
 ) -> Result<Prepared, OfflineError> {
-    let _lock = NodeLock::take(layout)?;
     // The undo also works with a faulty configuration.
     let settings = match is_undo {
         true => Settings::default(),

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::{GuestKind, Mib, OutcomeCause, VmId};
+use super::{GuestKind, Mib, OutcomeCause, Undone, VmId};
 
 /// A finished release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
@@ -25,6 +25,12 @@ pub struct Released {
     /// The options that keep the value of `prepare`; `prepare --undo` takes them back.
     #[serde(default)]
     pub prepared: Vec<String>,
+    /// The risks of the preparation that stays, one sentence each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
+    /// The result of `--undo-prepare`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undone: Option<Undone>,
     /// The settings that are not restored, or that wait for a power cycle, one sentence each.
     pub attention: Vec<String>,
 }

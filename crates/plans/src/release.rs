@@ -89,6 +89,8 @@ impl Release {
                 removed_tags: Vec::new(),
                 listed: false,
                 prepared: Vec::new(),
+                notes: Vec::new(),
+                undone: None,
                 attention: Vec::new(),
             },
             restored: None,
@@ -260,6 +262,14 @@ impl Release {
         let Inputs { files, guest, .. } = *inputs;
         self.released.listed = is_listed(inputs)?;
         self.released.prepared = guest.plan_undo(files).unwrap_or_default().restored;
+        if self
+            .released
+            .prepared
+            .iter()
+            .any(|option| option == "memory")
+        {
+            self.released.notes.extend(tmpfs_risk(guest));
+        }
         let mut plan = Plan::last(self.released.listed.then_some(Step::MarkReleased));
         // The restored values can have replaced pending values of `rightsize` or an undo.
         let optional = |step: Step| {
@@ -281,6 +291,20 @@ impl Release {
         }
         Ok(plan)
     }
+}
+
+/// The warning about a prepared VM whose tmpfs can take nearly all of its memory. Linux gives a tmpfs half of the memory that it
+/// sees when it mounts it, which is before the balloon has filled.
+fn tmpfs_risk(guest: &OwnedConfig) -> Option<String> {
+    let next = guest.config.next_as_configured(&guest.configured);
+    let size = next.configured_options().most_memory();
+    let tmpfs = Mib(next.memory.0 / 2);
+    (tmpfs.0 > size.0 / 4 * 3).then(|| {
+        format!(
+            "a tmpfs in the guest, such as /tmp or /dev/shm, is still sized by the ceiling and can hold {tmpfs}, but the VM no \
+             longer grows above {size}; a large file there makes the guest's OOM killer end processes"
+        )
+    })
 }
 
 /// The memory that a running VM can rely on after its release. It keeps its DIMMs. The limit of
