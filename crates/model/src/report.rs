@@ -191,8 +191,11 @@ pub struct ResourceNeed {
     /// Whether the guest needs more, and no preparation would let the agent add it while the guest runs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cannot_grow: bool,
-    /// The maximum that lets a starved or nearly full guest grow; null if its present maximum is enough, or no
-    /// maximum helps.
+    /// The maximum in the settings of the guest, if one is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub maximum: Option<f64>,
+    /// The maximum that lets a starved or nearly full guest grow, never below `maximum`; null if it can grow far enough,
+    /// or no maximum helps.
     #[serde(default)]
     pub grow_to: Option<f64>,
     /// The pressure events of the last 30 days, the gravest first. Each kind appears once, with its largest size unless

@@ -96,6 +96,14 @@ impl Assessor {
                 guest: &resize,
             };
             let mut need = observed.judge();
+            let maximum = settings
+                .as_ref()
+                .ok()
+                .and_then(|it| it.maximum(resource, &configured));
+            need.maximum = maximum.map(|it| it.value());
+            need.grow_to = need
+                .grow_to
+                .map(|size| need.maximum.map_or(size, |max| max.max(size)));
             let larger = need
                 .size
                 .filter(|size| *size > own && (need.is_starved() || need.grow_to.is_some()));

@@ -93,6 +93,8 @@ impl Resize<'_> {
             self.places(),
             Methods::wanted_by(own),
         );
+        // A guest is starved of memory only if its balloon driver reports. `prepare` checks that it is the one of Linux.
+        let next = next.as_linux();
         let prepared = advise(&next, &places, wish, methods).applied_to(&next);
         let range = growth_range(&prepared, &places, wish, methods);
         match size {

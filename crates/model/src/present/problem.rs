@@ -5,7 +5,7 @@ use std::fmt::Display;
 use super::reason::committed_suffix;
 use crate::report::{GuestNeed, grow_command};
 use crate::{
-    Argv, GuestKind, HostLimits, Method, MethodObstacle, Moment, Reading, Reason, Resource,
+    Amount, Argv, GuestKind, HostLimits, Method, MethodObstacle, Moment, Reading, Reason, Resource,
     Verdict, VmId, VmName, command_line, sufficient_size,
 };
 
@@ -195,6 +195,12 @@ impl Verdict {
             .and_then(GuestNeed::grow_command)
             .unwrap_or_else(|| {
                 let maximum = self.allocation.get().map(|has| sufficient_size(kind, has));
+                // A guest that is not at its maximum needs only the preparation.
+                let is_higher = |size: &Amount| match need.and_then(|need| need.maximum) {
+                    Some(maximum) => size.value() > maximum,
+                    None => need.is_some() || matches!(self.reason, Reason::AtMax { .. }),
+                };
+                let maximum = maximum.filter(is_higher);
                 grow_command(kind, self.vm, maximum.as_slice())
             });
         format!("`{command}` lets it grow")

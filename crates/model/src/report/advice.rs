@@ -122,9 +122,19 @@ impl GuestNeed {
 
     /// The command that lets the guest grow to the `grow_to` of its resources; `None` if it has none.
     pub fn grow_command(&self) -> Option<String> {
-        let maximum = |resource: Resource| Some(resource.amount(self.resource(resource).grow_to?));
-        let maximums = Vec::from_iter(Resource::ALL.into_iter().filter_map(maximum));
-        (!maximums.is_empty()).then(|| grow_command(self.kind, self.vmid, &maximums))
+        self.cpu.grow_to.or(self.memory.grow_to)?;
+        // A maximum that is high enough stays where it is set: a flag would override later edits of the file.
+        let higher = |resource: Resource| {
+            let need = self.resource(resource);
+            // In a container, the flag also lets `cores` follow the maximum.
+            let is_needed = need.grow_to > need.maximum
+                || (self.kind, resource) == (GuestKind::Lxc, Resource::Cpu);
+            need.grow_to
+                .filter(|_| is_needed)
+                .map(|size| resource.amount(size))
+        };
+        let maximums = Vec::from_iter(Resource::ALL.into_iter().filter_map(higher));
+        Some(grow_command(self.kind, self.vmid, &maximums))
     }
 }
 
