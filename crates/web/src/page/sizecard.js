@@ -6,7 +6,7 @@ import {findings} from './advice.js';
 import {Actions} from './bulk.js';
 import {NAMES, RESOURCES, UNITS} from './data.js';
 import {Command, TextWithCommands, amount, sentence} from './show.js';
-/** @import {Guest, Resource} from './types.js' */
+/** @import {Guest, Resource, Schemas} from './types.js' */
 
 /** The reasons that a guest has only while the node uses a part of its configured size. */
 const RECLAIMED = ['gives_way', 'lends', 'gets_back'];
@@ -39,6 +39,13 @@ function PresentSize({guest, resource}) {
   return html`<div><strong>Has ${now} ${has < configured ? 'of' : 'instead of'} the configured ${full}.</strong> ${cause(guest, resource, has - configured)}</div>`;
 }
 
+/** What the guest can reach of the range that was asked for. @param {{range?: NonNullable<Schemas['vm']['ranges']>[number]}} props */
+function Range({range}) {
+  if (!range) return null;
+  const line = html`<${TextWithCommands} text=${sentence(range.text)} />`;
+  return html`<div class="range">${range.needs_attention ? html`<strong class="gap">${line}</strong>` : line}</div>`;
+}
+
 /** @param {{guest: Guest, heading: string, only?: string[]}} props */
 export function SizeCard({guest, heading, only}) {
   return html`<section class="card">
@@ -49,6 +56,7 @@ export function SizeCard({guest, heading, only}) {
     <dl class="findings">
       ${RESOURCES.map((resource) => html`<dt>${sentence(NAMES[resource])} <span class="verdict ${guest[resource].verdict}">${guest[resource].verdict}</span></dt>
         <dd>
+          <${Range} range=${guest.state?.ranges?.find((range) => range.resource === resource)} />
           <${PresentSize} guest=${guest} resource=${resource} />
           ${guest[resource].advised && html`<strong>Recommended: ${amount(UNITS[resource], guest[resource].advised)}. </strong>`}
           <span class="soft"><${TextWithCommands} text=${findings(guest, resource)} /></span>

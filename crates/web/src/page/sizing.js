@@ -79,14 +79,14 @@ const FIELDS = {cpu: {unit: 'cores', size: 1, factor: 2}, memory: {unit: 'GiB', 
 function maximum(guest, resource, input) {
   const {size, factor} = FIELDS[resource];
   const proposed = isTight(guest) ? guest[resource].grow_to : (guest[resource].configured ?? 0) * factor;
-  return input[resource] ?? (proposed && proposed > (guest.state?.[resource].max ?? 0) ? String(proposed / size) : '');
+  return input[resource] ?? (proposed && proposed > (guest[resource].maximum ?? guest.state?.[resource].max ?? 0) ? String(proposed / size) : '');
 }
 
 /** Whether the report proposes a higher maximum. @param {Guest} guest */
 export const isTight = (guest) => RESOURCES.some((resource) => guest[resource].grow_to);
 
-/** What the guest can reach now, and after a power cycle. @param {Schemas['manage']} answer */
-function reach({reach: all}) {
+/** How far the guest will be able to grow: at once, and after a power cycle. @param {Schemas['manage']} answer */
+function plannedGrowth({reach: all}) {
   const ranges = RESOURCES.map((resource) => {
     if (!all?.[resource]) return '';
     const {size, now, prepared} = all[resource];
@@ -110,15 +110,16 @@ export async function unprepare(guest) {
 export async function release(guest, {restored, remarks} = {restored: [], remarks: []}) {
   /** @type {Schemas['released'] | {waits: string}} */
   const done = await send(guest, 'release');
-  const all = [...remarks, ...('waits' in done ? [`the release waits: ${done.waits}`] : done.attention)];
+  const all = [...remarks, ...('waits' in done ? [`the release waits: ${done.waits}`] : [...done.attention, ...(done.notes ?? [])])];
   return {kind: all.length ? 'warn' : 'good', text: sentences(!('waits' in done) && 'released', restored.length && `restored: ${restored.join(', ')}`, ...all)};
 }
 
-/** Undoes `done`, the answer to a request with the limits `limits`. @param {Guest} guest @param {Schemas['manage']} done @param {object} limits @returns {Promise<Step>} */
+/** Undoes `done`, the answer to a request with the limits `limits`. @param {Guest} guest @param {Schemas['manage']} done @param {{cpu_method?: string}} limits @returns {Promise<Step>} */
 async function undoGrow(guest, {command, preparation, earlier_limits: earlier}, limits) {
   const unprepared = preparation?.done ? await unprepare(guest) : undefined;
   if (command) return release(guest, unprepared);
-  await send(guest, 'manage', Object.fromEntries(RESOURCES.filter((resource) => resource in limits).map((resource) => [resource, earlier?.[resource] ?? {}])));
+  const ranges = Object.fromEntries(RESOURCES.filter((resource) => resource in limits).map((resource) => [resource, earlier?.[resource] ?? {}]));
+  await send(guest, 'manage', {...ranges, cpu_method: limits.cpu_method && (earlier?.cpu_method ?? 'auto')});
   return {kind: unprepared?.remarks.length ? 'warn' : 'good', text: sentences('has its earlier maximum again', ...(unprepared?.remarks ?? []))};
 }
 
@@ -126,7 +127,7 @@ async function undoGrow(guest, {command, preparation, earlier_limits: earlier}, 
 export const GROW = {
   button: (count) => (count ? `Let ${count} grow` : 'Let it grow'),
   title: (guests) => `Let ${guests} grow`,
-  effect: 'The agent manages each guest, and adds CPU or memory when the guest needs it, up to the maximum. A VM gets the settings that this needs. No guest is restarted.',
+  effect: 'The agent manages each guest, and adds CPU or memory when the guest needs it, up to the maximum. A VM gets the settings that this needs. A CPU limit also serves Windows and needs nothing in the guest, but it throttles the guest, and licences can count all cores. No guest is restarted.',
   suits: ({may, excluded}) => !excluded && Boolean(may?.includes('grow')),
   GuestOptions: ({guest, input, set}) => html`<div class="maximum">
     Maximum
@@ -135,7 +136,12 @@ export const GROW = {
         aria-label=${`Maximum of ${guest.vmid}, in ${FIELDS[resource].unit}`} onInput=${(/** @type {FieldEvent} */ e) => set({[resource]: e.currentTarget.value})} />
       ${FIELDS[resource].unit}
     </label>`)}
-  </div>`,
+  </div>
+  ${guest.kind === 'qemu' && html`<label class="option">
+    <input type="checkbox" checked=${Boolean(input.cpu_method)}
+      onChange=${(/** @type {FieldEvent} */ e) => set({cpu_method: e.currentTarget.checked ? 'cpulimit' : undefined})} />
+    Use a CPU limit instead of hotplug
+  </label>`}`,
   async preview(guest, input) {
     const named = RESOURCES.filter((resource) => maximum(guest, resource, input) !== '');
     const limitsWith = (/** @type {Schemas['manage']['earlier_limits']} */ earlier) =>
@@ -144,21 +150,24 @@ export const GROW = {
         return [resource, {min: earlier?.[resource]?.min ?? undefined, max}];
       }));
     /** @type {Schemas['manage']} */
-    const plan = await send(guest, 'manage', {...limitsWith({}), prepare: true, dry_run: true});
+    const plan = await send(guest, 'manage', {...limitsWith({}), cpu_method: input.cpu_method, prepare: true, dry_run: true});
     const isAbove = (/** @type {Resource} */ resource) => plan.reach?.[resource];
     if (!named.every(isAbove) || !RESOURCES.some(isAbove)) return {kind: 'warn', text: "Enter a maximum above the configured size."};
     // A limit replaces both ends of the earlier one.
-    const limits = limitsWith(plan.earlier_limits);
+    const limits = {...limitsWith(plan.earlier_limits), cpu_method: input.cpu_method};
     /** @returns {Promise<Step>} */
     const run = async () => {
       /** @type {Schemas['manage']} */
       const done = await send(guest, 'manage', {...limits, prepare: true});
       const warnings = done.preparation?.warnings ?? [];
-      return {kind: warnings.length ? 'warn' : 'good', text: `${reach(done)} ${sentences(...warnings)}`, undo: () => undoGrow(guest, done, limits)};
+      const ranges = (done.reach?.ranges ?? []).filter(({max, size}) => max > size);
+      const isOpen = warnings.length || ranges.some((range) => range.needs_attention);
+      const text = sentences(...ranges.map((range) => range.text), ...warnings);
+      return {kind: isOpen ? 'warn' : 'good', text, note: sentences(...(done.preparation?.notes ?? [])), undo: () => undoGrow(guest, done, limits)};
     };
-    const {command, costs = [], warnings = []} = plan.preparation ?? {};
+    const {command, costs = [], warnings = [], notes = []} = plan.preparation ?? {};
     const isDue = named.length || command || !guest.managed;
-    const note = sentences(...(plan.reach?.not_advised ?? []), ...warnings, !isDue && 'nothing to change');
-    return {kind: 'info', text: reach(plan), note, details: command ? `\`${command}\` ${sentences(...costs)}` : undefined, run: isDue ? run : undefined};
+    const note = sentences(...(plan.reach?.not_advised ?? []), ...warnings, notes[0], !isDue && 'nothing to change');
+    return {kind: 'info', text: plannedGrowth(plan), note, details: command ? `\`${command}\` ${sentences(...costs)}` : undefined, run: isDue ? run : undefined};
   },
 };
