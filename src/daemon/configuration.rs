@@ -1,5 +1,5 @@
 //! The configuration of the running daemon: the node's own file, which has priority over the cluster's file. This
-//! DIMM watches the cluster's file.
+//! module watches the cluster's file.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

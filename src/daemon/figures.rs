@@ -17,7 +17,7 @@ const RECENT_TICKS: usize = 600;
 /// The largest length of the reason of a failure, in characters.
 const WHY_MAX: usize = 200;
 
-/// The failures, counted by the DIMMs that detected them.
+/// The failures, counted by the modules that detected them.
 #[derive(Debug, Clone, Default)]
 pub(super) struct FailureLog(Arc<Mutex<BTreeMap<Boundary, Failures>>>);
 

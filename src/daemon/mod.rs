@@ -1,7 +1,7 @@
 //! The daemon's loop: timers, signals, reload, watchdog, shutdown.
 //!
 //! `Agent` runs a tick through its parts: `inputs` reads, `learning` decides, `changes` acts and `records`
-//! records. `services` has the sockets. The other DIMMs belong to one of these parts.
+//! records. `services` has the sockets. The other modules belong to one of these parts.
 
 mod agent;
 mod certificates;

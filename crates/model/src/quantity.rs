@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_percentage_needs_its_pressure_event_and_its_range() {
+    fn a_percentage_needs_its_sign_and_its_range() {
         assert_eq!("80%".parse(), Ok(Percent::whole(80)));
         assert_eq!("2.5 %".parse(), Ok(Percent::from_fraction(0.025)));
         for bad in ["80", "101%", "-1%", "%", "eighty%", "NaN%"] {

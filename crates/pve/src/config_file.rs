@@ -1,4 +1,4 @@
-//! The format of a VM's configuration file, `/etc/pve/nodes/<node>/qemu-server/<vmid>.conf`. The DIMM `container` has
+//! The format of a VM's configuration file, `/etc/pve/nodes/<node>/qemu-server/<vmid>.conf`. The module `container` has
 //! the format for containers.
 //!
 //! The part before the first section header is the running configuration. The values in `[PENDING]` wait for a power

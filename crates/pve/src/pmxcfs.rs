@@ -1,7 +1,7 @@
 //! Access to the cluster file system at /etc/pve: checks whether it is mounted and writable, reads files that are being
 //! replaced, and replaces files.
 //!
-//! The DIMM keeps no file open and uses no locks.
+//! The module keeps no file open and uses no locks.
 
 use std::fs;
 use std::io;

@@ -3,7 +3,7 @@
 //!
 //! /etc/pve is a real FUSE mount of the model `cluster_fs`, with pmxcfs's own rules: attributes and generated lists
 //! can be a second old, changes come late, nothing is changed without a quorum, and any request can hang.
-//! `tests/suites/cluster_protocol` tests the same DIMMs with many more schedules, in one process and in simulated time.
+//! `tests/suites/cluster_protocol` tests the same modules with many more schedules, in one process and in simulated time.
 //!
 //! Ignored unless asked for (`cargo test --workspace --features tls --test three_agents -- --ignored`): they need FUSE and the right to
 //! mount, and fail without. Each test mounts in a namespace of its own, so that nothing stays mounted however it ends.

@@ -6,7 +6,7 @@
 /// The exit code of `die` if `errno` is not set.
 pub(crate) const DIE: u8 = 255;
 
-/// The exit code of failures before the configuration was read. `errno` is then ENOENT, from loading DIMMs.
+/// The exit code of failures before the configuration was read. `errno` is then ENOENT, from loading modules.
 pub(crate) const EARLY: u8 = 2;
 
 /// The exit code if the VM's lock was not available. `errno` is then EINTR.

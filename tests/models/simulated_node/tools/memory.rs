@@ -1,4 +1,4 @@
-//! Changes the memory of a running VM through DIMMs (DIMMs): the ladder of sizes, plug and unplug, and the
+//! Changes the memory of a running VM through DIMMs: the ladder of sizes, plug and unplug, and the
 //! checks at the start.
 //!
 //! Source: `qemu-server: src/PVE/QemuServer/Memory.pm`. The calculation starts with the value in the configuration, not

@@ -1,6 +1,6 @@
 //! The QEMU monitor as Proxmox VE uses it: one short connection for each command, because QEMU serves only one client.
 //!
-//! The DIMM does not depend on the simulation, so the server can be a real QEMU. Source of the texts, retries and
+//! The module does not depend on the simulation, so the server can be a real QEMU. Source of the texts, retries and
 //! timeouts: `qemu-server: src/PVE/QMPClient.pm`, `QemuServer/Monitor.pm`.
 
 use std::io::{ErrorKind, Read, Write};

@@ -2,7 +2,7 @@
 //!
 //! Source: `pve-common: src/PVE/CLIFormatter.pm: print_api_result`, `qemu-server: src/PVE/CLI/qm.pm:
 //! print_recursive_hash`. In the format `text`, Proxmox VE formats some columns for users (sizes, durations); this
-//! DIMM prints the plain values.
+//! module prints the plain values.
 
 use std::collections::BTreeSet;
 

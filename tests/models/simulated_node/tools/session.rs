@@ -25,7 +25,7 @@ use crate::faults::{Effect, Faults, OVERLOAD_FILE, Point};
 pub(crate) struct Delays {
     /// The factor by which all waiting times are divided.
     pub(crate) speed: f64,
-    /// The time in which Perl loads its DIMMs, in seconds. Measured: 0.75.
+    /// The time in which Perl loads its modules, in seconds. Measured: 0.75.
     pub(crate) startup_s: f64,
     /// The time that `qm` waits for the VM's lock, in seconds.
     pub(crate) flock_s: f64,
