@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use pve_sim::node::command::Command as Order;
 use pve_sim::node::pmxcfs::set_writable;
-use pve_sim::node::scenario::{Load, STATE_DIR, Scenario, VmSpec};
+use pve_sim::node::scenario::{GuestSpec, Load, STATE_DIR, Scenario, VmSpec};
 use pve_sim::node::truth::Truth;
 
 /// The largest age of the node's files. The counters of a real kernel are exact, and the agent counts 99 % of a second
@@ -26,13 +26,14 @@ const DELAYS: &str = "startup_s: 1.0\n";
 /// The agent's configuration: no settings, so all defaults apply.
 const AGENT_CONFIG: &str = "# `man vm-autoscale.yaml` describes the keys and their defaults.\n";
 
-/// A VM that opted in, with hotplug of CPU and memory and an idle Linux guest.
+/// A VM that opted in, with hotplug of CPU and memory and an idle Linux guest that brings new vCPUs online.
 pub(crate) fn vm(name: &str, sizes: &str) -> VmSpec {
     VmSpec {
         config: Some(format!(
             "boot: order=scsi0\n{sizes}hotplug: disk,network,usb,memory,cpu\nname: {name}\nnuma: 1\nostype: l26\n\
              sockets: 1\ntags: autoscale\n"
         )),
+        guest: GuestSpec::with_udev_rule(),
         ..VmSpec::default()
     }
 }

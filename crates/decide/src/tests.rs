@@ -14,6 +14,7 @@ mod kills;
 mod memory_rule;
 mod method_changes;
 mod methods;
+mod offline_vcpus;
 mod page_cache;
 mod peaks;
 mod properties;

@@ -48,6 +48,32 @@ pub fn turn() -> Turn {
     }
 }
 
+/// As [`turn`], for the stock Debian that `tests/models/guest_image/build-debian` has installed in `target/guest/debian`.
+#[track_caller]
+pub fn turn_of_debian() -> Turn {
+    let [kernel, initrd, disk] =
+        ["kernel", "initrd", "disk"].map(|name| home().join("debian").join(name));
+    assert!(
+        disk.exists(),
+        "no Debian guest here: {} is missing",
+        disk.display()
+    );
+    Turn {
+        spec: RealSpec {
+            kernel,
+            initrd,
+            disk,
+            is_installed: true,
+        },
+        ..turn()
+    }
+}
+
+fn home() -> PathBuf {
+    let home = std::env::var_os("VM_AUTOSCALE_GUEST").map(PathBuf::from);
+    home.unwrap_or_else(|| super::repository().join("target/guest"))
+}
+
 fn build() -> Result<(RealSpec, tempfile::TempDir), String> {
     for program in ["qemu-system-x86_64", "busybox", "cpio"] {
         let found = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default())
@@ -56,8 +82,7 @@ fn build() -> Result<(RealSpec, tempfile::TempDir), String> {
             return Err(format!("{program} is not installed"));
         }
     }
-    let home = std::env::var_os("VM_AUTOSCALE_GUEST").map(PathBuf::from);
-    let home = home.unwrap_or_else(|| super::repository().join("target/guest"));
+    let home = home();
     let kernel = find(&home.join("boot"), "vmlinuz-")
         .ok_or_else(|| format!("there is no kernel under {}", home.display()))?;
     let modules = find(&home.join("lib/modules"), "").ok_or("there are no kernel modules")?;
@@ -72,6 +97,7 @@ fn build() -> Result<(RealSpec, tempfile::TempDir), String> {
         kernel,
         initrd,
         disk,
+        is_installed: false,
     };
     Ok((spec, dir))
 }
@@ -152,6 +178,23 @@ impl Serial {
     /// Connects to the serial line and waits until the guest has booted.
     #[track_caller]
     pub fn connect(socket: &Path) -> Self {
+        Self::open(socket).when_ready()
+    }
+
+    /// The same for a guest with the debug shell of systemd on that line. Waits until its services have started.
+    #[track_caller]
+    pub fn connect_to_shell(socket: &Path) -> Self {
+        let mut serial = Self::open(socket);
+        serial.send("");
+        serial.line.skip_until(b'#').unwrap();
+        serial.send(r#"stty raw -echo; exec sh -c 'echo; echo READY; while read -r line; do eval "$line" </dev/null; echo "=== $?"; done'"#);
+        while serial.receive() != "READY" {}
+        serial.run("systemctl is-system-running --wait");
+        serial
+    }
+
+    #[track_caller]
+    fn open(socket: &Path) -> Self {
         let until = Instant::now() + BOOT;
         let stream = loop {
             match UnixStream::connect(socket) {
@@ -161,20 +204,24 @@ impl Serial {
             pause(POLL_INTERVAL);
         };
         stream.set_read_timeout(Some(BOOT)).unwrap();
-        let mut serial = Self {
+        Self {
             line: BufReader::new(stream),
-        };
+        }
+    }
+
+    #[track_caller]
+    fn when_ready(mut self) -> Self {
         // The first output may have been sent before this connection, so an empty command asks for a new line.
-        serial.send("");
+        self.send("");
         loop {
-            let line = serial.receive();
+            let line = self.receive();
             if line == "READY" || line.starts_with("=== ") {
                 break;
             }
         }
-        serial.run("true");
-        serial.line.get_ref().set_read_timeout(Some(WORK)).unwrap();
-        serial
+        self.run("true");
+        self.line.get_ref().set_read_timeout(Some(WORK)).unwrap();
+        self
     }
 
     /// Runs a line in the guest's shell and returns its output.

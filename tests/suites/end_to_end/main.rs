@@ -44,6 +44,7 @@ mod page;
 mod play;
 mod prometheus;
 mod random;
+mod ranges;
 mod reclaiming;
 mod report;
 mod self_test;

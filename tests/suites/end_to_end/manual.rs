@@ -118,11 +118,17 @@ fn follow(path: &str, options: &[&str], steps: &[(&str, &str)]) -> Followed {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn the_quick_start_scales_a_vm_and_undoes_it() {
-    let grows = "await 'vm-autoscale history 117 | grep \"vCPUs 2 → \"'
+    let grows = "await 'vm-autoscale history 117 | grep \"vCPUs 2 → .*; applied\"'
         await 'vm-autoscale history 117 | grep \"GiB → \"'";
     let is_restored = "qm reboot 117; await 'qm config 117 | grep -x \"cores: 2\"'
         await 'qm config 117 | grep -x \"memory: 4096\"'";
-    let steps = [("qm reboot", grows), ("vm-autoscale prepare", is_restored)];
+    let is_prepared =
+        "vm-autoscale report; await 'vm-autoscale status | grep \"Run .qm reboot 117\"'";
+    let steps = [
+        ("systemctl reload", is_prepared),
+        ("qm reboot", grows),
+        ("vm-autoscale release", is_restored),
+    ];
     let followed = follow("README.md", &[], &steps);
     followed.shows("starved");
     followed.has_managed_and_released_guests();

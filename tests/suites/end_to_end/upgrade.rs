@@ -11,7 +11,7 @@ use vm_autoscale_history::Reader;
 use vm_autoscale_model::weekly::{NodeWeek, WEEK};
 use vm_autoscale_model::{Moment, Stored};
 
-use crate::support::scenario::{ContainerSpec, VmSpec};
+use crate::support::scenario::{ContainerSpec, GuestSpec, VmSpec};
 use crate::support::{Node, Run, Vm, eventually};
 
 const DATA: &str = "var/lib/vm-autoscale";
@@ -107,6 +107,7 @@ fn upgraded(release: &Path) -> Node {
                     id,
                     VmSpec {
                         config,
+                        guest: GuestSpec::with_udev_rule(),
                         ..VmSpec::default()
                     },
                 )

@@ -60,6 +60,7 @@ node: {cpus: 16}
 vms:
   101:
     config: "tags: autoscale\ncores: 8\nvcpus: 1\nsockets: 1\nhotplug: disk,network,usb,cpu\nmemory: 2048\nostype: l26\n"
+    guest: {onlines_vcpus: true}
     load: {cpu: 8.0}
 YAML
   "$PVE_SIM" node --root "$node" &

@@ -26,6 +26,7 @@ cp "$PVE_SIM" "$root/usr/local/bin/pve-sim"
   for vm in $(seq 101 $((100 + guests))); do
     printf '  %s:\n    config: |\n      tags: autoscale\n      cores: 4\n      vcpus: 2\n      numa: 1\n' "$vm"
     printf '      hotplug: disk,network,usb,memory,cpu\n      memory: 4096\n    load: {cpu: 1.2}\n'
+    printf '    guest: {onlines_vcpus: true}\n'
   done
 } >"$root$node/var/lib/pve-sim/scenario.yaml"
 # Mean time of a start that only prints the version, in milliseconds.

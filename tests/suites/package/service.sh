@@ -27,6 +27,7 @@ vms:
       memory: 4096
       balloon: 1024
       ostype: l26
+    guest: {onlines_vcpus: true}
     load: {cpu: 8.0}
 YAML
   drop_in simulated <<UNIT

@@ -4,7 +4,7 @@ use crate::guests::{booted, eventually};
 use crate::support::Vm;
 use crate::support::guest::{Turn, turn};
 
-/// Boots `vm` until its balloon has the size `balloon`. Returns the CPUs and the MiB that the guest has, and the VM with the
+/// Boots `vm` until its balloon has the size `balloon`. Returns the CPUs and the available MiB of the guest, and the VM with the
 /// options that `prepare` advises for the limits `memory`.
 fn boot(turn: &Turn, vm: &Vm, memory: &str) -> ((u64, u64), Vm) {
     let (node, mut guest) = booted(vm.clone().real(turn));
@@ -38,7 +38,7 @@ fn boot(turn: &Turn, vm: &Vm, memory: &str) -> ((u64, u64), Vm) {
         .iter()
         .fold(vm.clone(), set);
     assert_eq!(guest.oom_kills(), 0);
-    ((guest.cpus(), guest.meminfo("MemTotal")), prepared)
+    ((guest.cpus(), guest.meminfo("MemAvailable")), prepared)
 }
 
 #[test]

@@ -10,6 +10,7 @@
 )]
 
 mod containers;
+mod debian;
 mod guest_agent;
 mod guests;
 mod prepare;

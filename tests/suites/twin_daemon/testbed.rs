@@ -118,7 +118,7 @@ fn behaviour(guest: &Guest) -> GuestSpec {
         } else {
             Statistics::NewQemu
         },
-        ..GuestSpec::default()
+        ..GuestSpec::with_udev_rule()
     }
 }
 

@@ -79,14 +79,20 @@ fn a_vm_that_starts_has_neither_fewer_vcpus_nor_ignored_ones() {
             ..Answers::timed_out()
         };
         watched.answered(point, Ok(answers));
-        let mut cpu = CpuView {
+        let mut view = vm_autoscale_fixture::vm(101);
+        view.uptime = Reading::known(Duration::from_secs(uptime), point.own, Source::Proc);
+        view.cpu = CpuView {
             configured: 3,
             vcpus: Reading::known(threads, point.own, Source::Proc),
             idle: threads - 1,
-            ..vm_autoscale_fixture::vm(101).cpu
+            ..view.cpu
         };
-        watched.allow_for_start(Some(Duration::from_secs(uptime)), &mut cpu);
-        assert_eq!((cpu.vcpus.get(), cpu.idle), expected, "after {uptime} s");
+        watched.allow_for_start(&mut view);
+        assert_eq!(
+            (view.cpu.vcpus.get(), view.cpu.idle),
+            expected,
+            "after {uptime} s"
+        );
     }
 }
 

@@ -174,6 +174,8 @@ impl World {
         }
         self.is_managed = false;
         let released = Released {
+            notes: Vec::new(),
+            undone: None,
             vmid: self.at.vm,
             kind: self.at.kind,
             commands: Vec::new(),

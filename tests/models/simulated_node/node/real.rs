@@ -296,6 +296,11 @@ fn arguments(
     // On some machines, /dev/kvm opens but boots no guest.
     let kvm = std::env::var_os("VM_AUTOSCALE_KVM");
     let accelerator = kvm.map_or(format!("tcg,thread={threads}"), |_| "kvm".to_owned());
+    let (options, access) = if spec.is_installed {
+        ("root=/dev/vda rw systemd.debug_shell=ttyS0", "snapshot=on")
+    } else {
+        ("memhp_default_state=online", "readonly=on")
+    };
     let mut words: Vec<String> = [
         "-name",
         &format!("vm{id},debug-threads=on"),
@@ -331,10 +336,10 @@ fn arguments(
         "-initrd",
         &spec.initrd.display().to_string(),
         "-append",
-        "console=ttyS1 quiet panic=-1 memhp_default_state=online",
+        &format!("console=ttyS1 quiet panic=-1 {options}"),
         "-drive",
         &format!(
-            "file={},if=none,id=disk,format=raw,readonly=on",
+            "file={},if=none,id=disk,format=raw,{access}",
             spec.disk.display()
         ),
         "-device",

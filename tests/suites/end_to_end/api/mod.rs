@@ -12,7 +12,7 @@ mod config;
 mod containers;
 mod description;
 mod hints;
-mod http;
+pub(crate) mod http;
 mod hygiene;
 mod limits;
 mod matrix;

@@ -195,6 +195,7 @@ pub(crate) fn set_delays(node: &Node, speed: f64, hash_seed: Option<u64>) {
 fn well_behaved() -> VmSpec {
     let mut spec = VmSpec::default();
     (spec.guest.vcpu_delay_s, spec.guest.memory_delay_s) = (0.0, 0.0);
+    spec.guest.onlines_vcpus = true;
     spec.guest.balloon_mib_per_s = 1e6;
     spec.load.memory_mib = Curve::Constant(64.0);
     spec.load.files_mib = 0.0;

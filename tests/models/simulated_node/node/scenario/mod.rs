@@ -197,6 +197,9 @@ pub struct RealSpec {
     pub initrd: PathBuf,
     /// A disk that the guest can read.
     pub disk: PathBuf,
+    /// Whether the disk has an installed system with systemd. The guest boots from it, and its writes are discarded.
+    #[serde(default)]
+    pub is_installed: bool,
 }
 
 impl Default for VmSpec {
@@ -255,6 +258,16 @@ pub struct GuestSpec {
     pub swap_mib: u64,
     /// The number of seconds until a service runs again after the OOM killer ended it.
     pub recovers_from_oom_s: f64,
+}
+
+impl GuestSpec {
+    /// A guest that brings new vCPUs online by itself, as those of the RHEL family do.
+    pub fn with_udev_rule() -> Self {
+        Self {
+            onlines_vcpus: true,
+            ..Self::default()
+        }
+    }
 }
 
 impl Default for GuestSpec {

@@ -1,0 +1,169 @@
+//! `prepare: true`: when the agent prepares a VM by itself, and when it does not.
+
+use super::{FILE, await_line, await_ticks, large_node, qm, reload, run, start};
+use crate::support::command::Command;
+use crate::support::{Node, Vm, eventually};
+
+fn preparations(node: &Node) -> usize {
+    let raises_ceiling = |words: &&Vec<String>| {
+        words
+            .iter()
+            .any(|word| word == "--cores" || word == "--memory")
+    };
+    node.commands().iter().filter(raises_ceiling).count()
+}
+
+#[test]
+fn the_file_a_reload_and_one_reboot_are_enough_and_one_command_undoes_them() {
+    let node = large_node([Vm::stock(101).memory(2048)]);
+    let original = node.conf(101);
+    let available = node.vm(101).available_mib;
+    let daemon = start(&node, "");
+    reload(&node, &daemon, FILE);
+    daemon
+        .says("WARN VM 101: memory can reach 2 of the 16 GiB that you allow. Run `qm reboot 101`.");
+    daemon.says("VM 101: The guest agent brings new vCPUs online");
+    qm(&node, "reboot 101");
+    daemon.says("INFO VM 101: memory can reach the 16 GiB that you allow.");
+    eventually("the balloon is full", || {
+        node.vm(101).balloon_mib == node.vm(101).balloon_target_mib
+    });
+    assert!(node.vm(101).available_mib >= available);
+
+    node.set_load(101, |load| {
+        load.cpu = 12.0.into();
+        load.memory_mib = 1900.0.into();
+    });
+    eventually("the guest has more", || {
+        node.vm(101).vcpus_online == 8 && node.vm(101).total_mib > 2400.0
+    });
+    assert_eq!((preparations(&node), node.vm(101).oom_kills), (1, 0));
+
+    node.set_load(101, |load| load.memory_mib = 200.0.into());
+    daemon.eventually("the need falls", |state| {
+        state["vms"][0]["memory"]["need"]
+            .as_f64()
+            .is_some_and(|need| need < 1000.0)
+    });
+    let text = run(&node, "release 101 --undo-prepare").succeeded().stdout;
+    assert!(
+        text.contains("qm reboot 101") && !text.contains("tmpfs"),
+        "{text}"
+    );
+    qm(&node, "reboot 101");
+    assert_eq!(node.conf(101), original);
+}
+
+#[test]
+fn a_reverted_preparation_is_repeated_only_for_another_range() {
+    let node = large_node([101, 102].map(|id| Vm::stock(id).tags("autoscale-grow")));
+    let config = "profiles: {grow: {prepare: true, memory: {max: 200%}}}";
+    let daemon = start(&node, config);
+    for id in [101, 102] {
+        await_line(&daemon, id, "qm reboot");
+    }
+    run(&node, "prepare 101 --undo").succeeded();
+    qm(&node, "set 102 --revert memory");
+    for id in [101, 102] {
+        await_line(&daemon, id, "no longer prepared");
+    }
+    await_ticks(&daemon);
+    assert_eq!(
+        daemon.log().matches("no longer prepared").count(),
+        2,
+        "{}",
+        daemon.log()
+    );
+
+    // The agent of another node has only /etc/pve.
+    assert!(daemon.stop().success());
+    std::fs::remove_dir_all(node.path("var/lib/vm-autoscale")).unwrap();
+    let daemon = start(&node, config);
+    await_line(&daemon, 102, "no longer prepared");
+    await_ticks(&daemon);
+    assert_eq!(preparations(&node), 2);
+
+    reload(&node, &daemon, &config.replace("200%", "300%"));
+    for id in [101, 102] {
+        await_line(&daemon, id, "of the 12 GiB that you allow. Run `qm reboot");
+    }
+}
+
+#[test]
+fn the_agent_waits_for_its_mode_a_pause_a_lock_and_quorum() {
+    let node = Node::shaped(
+        |scenario| scenario.node.cluster = Some("lab".to_owned()),
+        [Vm::stock(101)],
+    );
+    let daemon = start(&node, &format!("{FILE}    mode: recommend\n"));
+    let stays_unprepared = || {
+        await_ticks(&daemon);
+        assert_eq!(preparations(&node), 0, "{}", daemon.log());
+    };
+    await_line(&daemon, 101, "manage 101 --prepare");
+    stays_unprepared();
+
+    run(&node, "pause").succeeded();
+    reload(&node, &daemon, FILE);
+    await_line(&daemon, 101, "agent prepares the VM as soon as");
+    stays_unprepared();
+
+    node.set_conf(101, "lock", Some("backup"));
+    await_ticks(&daemon);
+    run(&node, "resume").succeeded();
+    stays_unprepared();
+
+    node.control(&Command::Quorum { quorate: false });
+    await_ticks(&daemon);
+    node.set_conf(101, "lock", None);
+    stays_unprepared();
+
+    node.control(&Command::Quorum { quorate: true });
+    await_line(&daemon, 101, "qm reboot 101");
+    assert!(
+        !daemon.log().contains("is not prepared"),
+        "{}",
+        daemon.log()
+    );
+}
+
+#[test]
+fn only_a_limit_of_root_causes_a_preparation() {
+    let node = large_node([101, 102].map(|id| Vm::stock(id).tags("autoscale")));
+    for (id, by) in [(101, "alice@pve"), (102, "root@pam")] {
+        let limits = serde_json::json!({"limits": {"cpu": {"max": 6, "by": by}}});
+        node.write(
+            &format!("etc/pve/vm-autoscale/users/{id}.json"),
+            &limits.to_string(),
+        );
+    }
+    let daemon = start(
+        &node,
+        "profiles: {default: {prepare: true, allow: {cpu: {max: 1..8}}}}",
+    );
+    await_line(
+        &daemon,
+        102,
+        "2 of the 6 cores that you allow. Run `qm reboot 102`",
+    );
+    await_line(
+        &daemon,
+        101,
+        "2 of the 6 cores that you allow. Run `vm-autoscale manage 101 --prepare`",
+    );
+    assert_eq!(preparations(&node), 1);
+}
+
+#[test]
+fn memory_is_prepared_when_the_driver_of_an_unknown_system_reports() {
+    let node = large_node([Vm::stock(101).without("ostype").stopped()]);
+    let daemon = start(&node, FILE);
+    await_line(&daemon, 101, "CPU can reach the 8 cores");
+    await_line(&daemon, 101, "set `ostype: l26`");
+    qm(&node, "start 101");
+    await_line(
+        &daemon,
+        101,
+        "memory can reach 4 of the 16 GiB that you allow. Run `qm reboot 101`",
+    );
+}

@@ -1,0 +1,177 @@
+//! The line about a range on each screen, and the limits that follow from a preparation.
+
+use std::io::Write;
+
+use super::{await_line, await_ticks, large_node, qm, run, start};
+use crate::support::container::Ct;
+use crate::support::{Node, Vm, eventually};
+
+#[test]
+fn each_screen_and_the_journal_have_the_same_line() {
+    let node = Node::shaped(
+        |scenario| Ct::new(200).on(scenario),
+        [Vm::stock(101), Vm::stock(102)],
+    );
+    let daemon = start(
+        &node,
+        "select: {vms: [102]}\nvms:\n  101: {cpu: {min: 2, max: 8}}\n  102: {memory: {max: 8GB}}\n  200: {cpu: {max: 4}}\n",
+    );
+    for (id, line) in [
+        (
+            102,
+            "memory can reach 4 of the 8 GiB that you allow. Run `vm-autoscale manage 102 --prepare`",
+        ),
+        (
+            200,
+            "CPU can reach 2 of the 4 cores that you allow. Set `prepare: true`",
+        ),
+    ] {
+        await_line(&daemon, id, line);
+        for (command, code) in [
+            ("manage ID", 0),
+            ("status", 0),
+            ("doctor ID", 3),
+            ("check-config --vm ID", 0),
+        ] {
+            let shown = run(&node, &command.replace("ID", &id.to_string()));
+            assert!(
+                shown.stdout.contains(line) && shown.code == Some(code),
+                "{shown:?}"
+            );
+        }
+        await_ticks(&daemon);
+        assert_eq!(daemon.log().matches(line).count(), 1, "{}", daemon.log());
+    }
+    let unused = "WARN VM 101 has settings, but it is not managed";
+    assert_eq!(daemon.log().matches(unused).count(), 1);
+    assert!(run(&node, "doctor").stdout.contains(unused));
+}
+
+#[test]
+fn a_preparation_raises_no_minimum_and_is_no_manual_edit() {
+    let vm = |id| Vm::stock(id).memory(8192);
+    let node = large_node([
+        vm(101),
+        vm(102),
+        vm(103).balloon(3072),
+        vm(104),
+        vm(105).balloon(4096).set("shares", 0),
+        vm(106),
+    ]);
+    let daemon = start(
+        &node,
+        "vms: {106: {cpu: {min: 1, max: 8, method: cpulimit}}}",
+    );
+    for line in [
+        "101 --max-memory 12G",
+        "101 103 --max-memory 16G",
+        "102 --max-memory 200%",
+        "105 106",
+    ] {
+        run(&node, &format!("manage {line} --prepare")).succeeded();
+        await_ticks(&daemon);
+    }
+    run(&node, "manage 104 --max-memory 200%").succeeded();
+    let advice = run(&node, "prepare 104 --output-format json").json();
+    qm(
+        &node,
+        advice["command"]
+            .as_str()
+            .unwrap()
+            .trim_start_matches("qm "),
+    );
+    for id in [101, 102, 103, 104, 106] {
+        qm(&node, &format!("reboot {id}"));
+    }
+    // The admin has written the balloons of 103 and 105.
+    for (place, min, max) in [
+        (0, 2048, 16384),
+        (1, 2048, 16384),
+        (2, 3072, 16384),
+        (4, 4096, 8192),
+    ] {
+        daemon.eventually(&format!("guest {place} has {min} to {max} MiB"), |state| {
+            let memory = &state["vms"][place]["memory"];
+            memory["min"] == f64::from(min) && memory["max"] == f64::from(max)
+        });
+    }
+    daemon.eventually("the CPU limit is no minimum", |state| {
+        state["vms"][5]["cpu"]["min"] == 1.0 && state["vms"][5]["cpu"]["max"] == 8.0
+    });
+    eventually("the balloon is full", || node.vm(104).balloon_mib < 8500);
+    node.set_load(104, |load| load.memory_mib = 7400.0.into());
+    eventually("the VM with the pasted command grows", || {
+        node.vm(104).balloon_mib > 8500
+    });
+    assert!(!daemon.log().contains("by hand"), "{}", daemon.log());
+
+    assert!(
+        run(&node, "release 101")
+            .succeeded()
+            .stdout
+            .contains("tmpfs")
+    );
+    let undone = run(&node, "release 101-102 --undo-prepare")
+        .succeeded()
+        .stdout;
+    assert_eq!(
+        undone.matches("gets back from before prepare").count(),
+        2,
+        "{undone}"
+    );
+}
+
+#[test]
+fn a_request_above_eight_times_the_size_is_capped_once() {
+    let node = large_node([Vm::stock(101).memory(1024)]);
+    let daemon = start(&node, "");
+    let text = run(&node, "manage 101 --max-memory 16G --prepare")
+        .succeeded()
+        .stdout;
+    assert!(
+        text.contains("1 of the 16 GiB that you allow. Run `qm reboot 101` to reach 8 GiB."),
+        "{text}"
+    );
+    qm(&node, "reboot 101");
+    await_line(
+        &daemon,
+        101,
+        "8 of the 16 GiB that you allow: a VM can grow to 8 times",
+    );
+}
+
+#[test]
+fn the_advice_for_a_starved_vm_keeps_its_maximums() {
+    let node = large_node([Vm::stock(101)
+        .tags("autoscale")
+        .cpu(3.5)
+        .uses_memory(3700.0)]);
+    let _daemon = start(&node, "vms: {101: {cpu: {max: 8}, memory: {max: 16GiB}}}");
+    eventually("the report advises only the preparation", || {
+        run(&node, "report 101 --output-format json").json()["guests"][0]["next"][0]["command"]
+            == "vm-autoscale manage 101 --prepare"
+    });
+}
+
+#[test]
+fn a_maximum_below_the_size_gets_a_warning_and_below_the_need_a_question() {
+    let node = large_node([Vm::stock(101).memory(16384).uses_memory(11000.0)]);
+    let _daemon = start(&node, "");
+    let at_terminal = |max: &str, answer: &str| {
+        let terminal = nix::pty::openpty(None, None).unwrap();
+        let mut keyboard = std::fs::File::from(terminal.master);
+        writeln!(keyboard, "{answer}").unwrap();
+        let mut process = node.agent_process(["manage", "101", "--max-memory", max]);
+        process
+            .stdin(terminal.slave.try_clone().unwrap())
+            .stderr(terminal.slave);
+        process.output().unwrap().status.success()
+    };
+    assert!(!at_terminal("8G", "") && !node.conf(101).contains("autoscale"));
+    assert!(at_terminal("14G", "n") && at_terminal("8G", "y"));
+    let text = run(&node, "manage 101 --max-memory 8G").succeeded().stdout;
+    assert!(
+        text.contains("Warning: memory has a maximum of 8 GiB, below the configured 16 GiB"),
+        "{text}"
+    );
+}
