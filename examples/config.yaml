@@ -3,7 +3,7 @@
 #
 # All keys also apply to containers, unless a comment says otherwise.
 #
-# Units: sizes 512MiB 4GiB 1TiB; durations 500ms 5s 5m 1h30m; percentages 80%; cores 4 or 0.5.
+# Units: sizes 512MiB 4GiB 1TiB (4G, 4GB and 4096 mean 4GiB); durations 500ms 5s 5m 1h30m; percentages 80%; cores 4 or 0.5.
 # Check a file with:  vm-autoscale check-config FILE
 # Show the settings of a VM and the origin of each: vm-autoscale check-config --vm 101
 
