@@ -21,7 +21,7 @@ const WINDOWS_DELAY: Duration = Duration::from_secs(3);
 
 /// The operating system of a guest, as far as it changes the meaning of the statistics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum GuestSystem {
+pub enum GuestSystem {
     /// Linux, or a system that reports like it.
     #[default]
     Linux,
@@ -34,7 +34,7 @@ pub(super) enum GuestSystem {
 
 impl GuestSystem {
     /// The system according to `ostype`. `deflates` is whether the running QEMU offers `deflate-on-oom`.
-    pub(super) fn of(config: &VmConfig, deflates: bool) -> Self {
+    pub fn of(config: &VmConfig, deflates: bool) -> Self {
         match config.is_windows() {
             true => Self::Windows,
             false if deflates && config.is_linux() && config.has_balloon() => Self::DeflatingLinux,
@@ -61,7 +61,7 @@ impl GuestSystem {
 
 /// The previous statistics of a guest, for comparison with the next ones.
 #[derive(Debug, Clone, Default)]
-pub(super) struct StatsTracker {
+pub struct StatsTracker {
     system: GuestSystem,
     last: Option<(Moment, GuestStats)>,
     pressure_events: VmPressure,
@@ -121,7 +121,7 @@ impl RecentSizes {
 
 /// The memory that QEMU gives the guest: first the total minus the balloon, then the sizes of the boot memory and the
 /// DIMMs, if known.
-pub(super) type GivenMemory = (Mib, Option<MemorySize>);
+pub type GivenMemory = (Mib, Option<MemorySize>);
 
 /// The pressure events between two statistics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -134,7 +134,7 @@ pub(super) struct VmPressure {
 
 impl StatsTracker {
     /// A tracker for a guest with this `system`.
-    pub(super) fn new(system: GuestSystem) -> Self {
+    pub fn new(system: GuestSystem) -> Self {
         Self {
             system,
             ..Self::default()
@@ -238,7 +238,7 @@ impl StatsTracker {
     /// The memory of plugged DIMMs that the guest has not brought online; `None` until the guest has reported its
     /// memory with these DIMMs. A standard kernel of Debian 12 does not bring DIMMs online by itself
     /// (CONFIG_MEMORY_HOTPLUG_DEFAULT_ONLINE is not set).
-    pub(super) fn offline(&self, memory: MemorySize) -> Option<Mib> {
+    pub fn offline(&self, memory: MemorySize) -> Option<Mib> {
         if memory.plugged == Mib::ZERO {
             return Some(Mib::ZERO);
         }
@@ -248,7 +248,7 @@ impl StatsTracker {
 
     /// The number of programs that were killed since the boot because the whole guest had no memory left;
     /// `None` if the guest does not count its kills.
-    pub(super) fn kills(&self) -> Option<u64> {
+    pub fn kills(&self) -> Option<u64> {
         let (_, stats) = self.last.as_ref()?;
         stats.oom_kills.map(|_| self.kills)
     }
@@ -321,7 +321,7 @@ fn missing_dimms(missing: Mib, memory: MemorySize) -> Mib {
 /// The need of the guest according to its own statistics.
 ///
 /// The need is the guest's memory minus the available memory. Page cache counts as available, shared memory does not.
-pub(super) fn need(
+pub fn need(
     given: GivenMemory,
     stats: &GuestStats,
     now: Moment,

@@ -8,7 +8,7 @@ mod blocking_worker;
 mod clock;
 mod container;
 mod files;
-mod guest;
+pub mod guest;
 mod inspect;
 mod late;
 mod meter;

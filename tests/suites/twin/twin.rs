@@ -2,13 +2,15 @@
 
 #![allow(clippy::unwrap_used, reason = "what fails here fails the test")]
 
-mod known;
+mod gate;
+mod rates;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::ops::Range;
 use std::sync::Mutex;
 
+use gate::Rates;
 use vm_autoscale_decide::safe_overcommit;
 use vm_autoscale_model::Protection;
 use vm_autoscale_model::failover::FailoverAnswer;
@@ -20,13 +22,9 @@ use vm_autoscale_twin::summary::Summary;
 use vm_autoscale_twin::{Run, density, run, run_every_second, run_until, shortest};
 
 const DEFAULT_SEEDS: Range<u64> = 1..101;
-/// The groups of overcommitted days, by the configured sizes as a percentage of the node's memory.
-const BANDS: [(&str, Range<i64>); 4] = [
-    ("1.2 to 1.4", 0..140),
-    ("1.4 to 1.6", 140..160),
-    ("1.6 to 1.8", 160..180),
-    ("1.8 and more", 180..i64::MAX),
-];
+/// The seeds of `.ci/run full` and of the published figures.
+const THOUSAND_SEEDS: Range<u64> = 100_001..101_001;
+
 /// The kinds of nodes for which the product states a limit of overcommit.
 const NODES: [(&str, Protection); 3] = [
     ("plain", Protection::Reserve),
@@ -110,86 +108,111 @@ fn describe_shortest(day: &Day, findings: &Findings, kind: Kind) -> String {
     describe(&day, &run_until(&day, last).with_agent, kind)
 }
 
-/// Compares the failures of `days` with the `known` ones. `column` tells in which of the two numbers a day counts.
+/// A day with its two runs, and the heading of its column.
+type Played = (&'static str, Day, Run);
+
+/// Prints the summary of the `days` under these `headings`. Fails for a forbidden failure, and with fixed seeds for a rate above its bound.
 fn check(
-    days: &[(&Day, &Findings)],
-    known: known::List,
-    column: fn(&Day) -> bool,
+    title: &str,
+    headings: &[&str],
+    days: &[Played],
     report: fn(&Day, &Findings, Kind) -> String,
 ) {
-    let mut counts = BTreeMap::from_iter(known.iter().map(|(kind, _)| (*kind, [0, 0])));
-    let mut seeds_of: BTreeMap<Kind, BTreeSet<u64>> = BTreeMap::new();
-    for (day, findings) in days {
-        for Failure { kind, .. } in &findings.failures {
-            counts.entry(*kind).or_default()[usize::from(column(day))] += 1;
-            seeds_of.entry(*kind).or_default().insert(day.seed);
-        }
-    }
-    let listed = |kind: Kind| known.iter().find(|(known, _)| *known == kind);
-    let shown = std::env::var("TWIN_SHOW").ok();
-    for (kind, seeds) in &seeds_of {
-        let first = Vec::from_iter(seeds.iter().take(20));
-        println!(
-            "{kind:?} on {} days, first with the seeds {first:?}",
-            seeds.len()
-        );
-        let is_named = |names: &String| names.split(',').any(|name| name == format!("{kind:?}"));
-        if shown.as_ref().map_or(listed(*kind).is_none(), is_named) {
-            let (day, findings) = days.iter().find(|(day, _)| day.seed == *first[0]).unwrap();
-            println!("{}", report(day, findings, *kind));
-        }
-    }
+    let runs = |heading: &str| {
+        Vec::from_iter(
+            days.iter()
+                .filter(|(of, ..)| *of == heading)
+                .map(|(.., run)| run),
+        )
+    };
+    let groups = Vec::from_iter(headings.iter().map(|heading| (*heading, runs(heading))));
+    show(title, &Summary(groups.clone()));
 
-    let mut wrong = String::new();
-    for (kind, count) in &counts {
-        match listed(*kind) {
-            None => wrong += &format!("    ({kind:?}, {count:?}), // new\n"),
-            Some((_, was)) if was != count && seeds() == DEFAULT_SEEDS => {
-                wrong += &format!("    ({kind:?}, {count:?}), // was {was:?}\n");
-            }
-            Some(_) => {}
+    let shown = std::env::var("TWIN_SHOW").unwrap_or_default();
+    let mut found: BTreeMap<(&str, Kind), Vec<&Played>> = BTreeMap::new();
+    for played @ (heading, _, run) in days {
+        let kinds = BTreeSet::from_iter(run.with_agent.failures.iter().map(|failure| failure.kind));
+        for kind in kinds {
+            found.entry((heading, kind)).or_default().push(played);
         }
     }
-    assert!(
-        wrong.is_empty(),
-        "these rows differ from tests/suites/twin/known.rs:\n{wrong}"
+    let mut wrong = String::new();
+    for ((heading, kind), days) in found {
+        let seeds = Vec::from_iter(days.iter().take(20).map(|(_, day, _)| day.seed));
+        let line = format!(
+            "{heading}: {kind:?} on {} days, first with the seeds {seeds:?}\n",
+            days.len()
+        );
+        print!("{line}");
+        let (_, day, run) = days[0];
+        let is_forbidden = kind.is_forbidden(day.sizes_fit);
+        if is_forbidden {
+            wrong += &line;
+        }
+        if is_forbidden || shown.split(',').any(|name| name == format!("{kind:?}")) {
+            println!("{}", report(day, &run.with_agent, kind));
+        }
+    }
+    for (heading, runs) in groups {
+        let rates = Rates::of(&runs);
+        println!("{}", rates.row(heading));
+        if [DEFAULT_SEEDS, THOUSAND_SEEDS].contains(&seeds()) {
+            wrong += &rates.above_bounds(heading);
+        }
+    }
+    assert!(wrong.is_empty(), "\n{wrong}");
+}
+
+#[test]
+fn generated_days_pass_the_gate() {
+    let days = for_all_seeds(|seed| {
+        let day = generate::day(seed);
+        let mut days = Vec::new();
+        if day.sizes_fit {
+            let roomy = generate::roomy(&day);
+            days.push(("fit, KVM", generate::on_kvm(&day)));
+            days.push(("roomy, KVM", generate::on_kvm(&roomy)));
+            days.push(("roomy", roomy));
+        } else if seed.is_multiple_of(3) {
+            days.push(("overcom., KVM", generate::on_kvm(&day)));
+        }
+        days.push((
+            if day.sizes_fit {
+                "sizes fit"
+            } else {
+                "overcommitted"
+            },
+            day,
+        ));
+        Vec::from_iter(days.into_iter().map(|(heading, day)| {
+            let run = run(&day);
+            (heading, day, run)
+        }))
+    });
+    // The search for the shortest list runs a day dozens of times.
+    let report = if std::env::var_os("TWIN_SHRINK").is_some() {
+        describe_shortest
+    } else {
+        describe
+    };
+    let headings = [
+        "sizes fit",
+        "overcommitted",
+        "roomy",
+        "fit, KVM",
+        "overcom., KVM",
+        "roomy, KVM",
+    ];
+    check(
+        "Days of the twin test",
+        &headings,
+        &Vec::from_iter(days.into_iter().flatten()),
+        report,
     );
 }
 
 #[test]
-fn the_agent_fails_in_no_other_way_than_the_listed_ones() {
-    let runs = for_all_seeds(|seed| {
-        let day = generate::day(seed);
-        let run = run(&day);
-        (day, run)
-    });
-    let group = |has: &dyn Fn(&Day) -> bool| {
-        Vec::from_iter(runs.iter().filter(|(day, _)| has(day)).map(|(_, run)| run))
-    };
-    let fitting = group(&|day| day.sizes_fit);
-    let mut groups = vec![
-        ("sizes fit", fitting.clone()),
-        ("overcommitted", group(&|day| !day.sizes_fit)),
-    ];
-    for (heading, band) in BANDS {
-        groups.push((
-            heading,
-            group(&|day| !day.sizes_fit && band.contains(&day.overcommit())),
-        ));
-    }
-    show("Days of the twin test", &Summary(groups));
-
-    let days = Vec::from_iter(runs.iter().map(|(day, run)| (day, &run.with_agent)));
-    // The search for the shortest list runs a day dozens of times.
-    let report = match std::env::var_os("TWIN_SHRINK") {
-        Some(_) => describe_shortest,
-        None => describe,
-    };
-    check(&days, known::DAYS, |day| !day.sizes_fit, report);
-}
-
-#[test]
-fn a_failover_after_a_yes_fails_in_no_other_way_than_the_listed_ones() {
+fn failovers_after_a_yes_pass_the_gate() {
     let runs = for_all_seeds(|seed| {
         let failover = Failover::draw(seed);
         let (with_agent, without) = (failover.run(true), failover.run(false));
@@ -201,28 +224,6 @@ fn a_failover_after_a_yes_fails_in_no_other_way_than_the_listed_ones() {
             },
         )
     });
-    let group = |answer, is_slow| {
-        let has = |failover: &Failover| {
-            failover.answer == answer && (failover.day.cache_speed <= SLOW_CACHE) == is_slow
-        };
-        Vec::from_iter(
-            runs.iter()
-                .filter(|(failover, _)| has(failover))
-                .map(|(_, run)| run),
-        )
-    };
-    let groups = vec![
-        ("yes, slow", group(FailoverAnswer::Yes, true)),
-        ("yes, fast", group(FailoverAnswer::Yes, false)),
-        ("balloon, slow", group(FailoverAnswer::WithBallooning, true)),
-        (
-            "balloon, fast",
-            group(FailoverAnswer::WithBallooning, false),
-        ),
-    ];
-    let title =
-        "Failovers after \"yes\" and \"yes, with ballooning\", with slow and fast page caches";
-    show(title, &Summary(groups));
 
     let (mut ballooning, mut killed_without) = (0, 0);
     for (failover, Run { without, .. }) in &runs {
@@ -241,22 +242,25 @@ fn a_failover_after_a_yes_fails_in_no_other_way_than_the_listed_ones() {
         runs.len() < 100 || killed_without * 2 > ballooning,
         "the days are too easy"
     );
-    let days = Vec::from_iter(
-        runs.iter()
-            .map(|(failover, run)| (&failover.day, &run.with_agent)),
-    );
-    check(
-        &days,
-        known::FAILOVERS,
-        |day| day.cache_speed > SLOW_CACHE,
-        describe,
-    );
+    let headings = ["yes", "balloon, slow", "balloon, fast"];
+    let days = runs.into_iter().map(|(Failover { day, answer, .. }, run)| {
+        let heading = if answer == FailoverAnswer::Yes {
+            headings[0]
+        } else if day.cache_speed <= SLOW_CACHE {
+            headings[1]
+        } else {
+            headings[2]
+        };
+        (heading, day, run)
+    });
+    let title = "Failovers after \"yes\", and after \"yes, with ballooning\" with slow and fast page caches";
+    check(title, &headings, &Vec::from_iter(days), describe);
 }
 
 /// `TWIN_RATIOS=1.1,1.3,1.5` tries other limits for the three kinds of nodes, and 0 leaves a kind out.
 #[test]
 #[ignore = "slow: .ci/run runs it"]
-fn at_the_stated_limit_the_agent_fails_in_no_other_way_than_the_listed_ones() {
+fn days_at_the_stated_limit_pass_the_gate() {
     let ratios = match std::env::var("TWIN_RATIOS") {
         Ok(ratios) => Vec::from_iter(ratios.split(',').map(|ratio| ratio.parse().unwrap())),
         Err(_) => NODES
@@ -269,28 +273,20 @@ fn at_the_stated_limit_the_agent_fails_in_no_other_way_than_the_listed_ones() {
             .zip(ratios)
             .filter(|(_, ratio)| *ratio > 0.0),
     );
-    let node_of = |seed: u64| nodes[seed as usize % nodes.len()];
-    let runs = for_all_seeds(|seed| {
-        let ((_, protection), ratio) = node_of(seed);
+    let days = for_all_seeds(|seed| {
+        let ((name, protection), ratio) = nodes[seed as usize % nodes.len()];
         let day = generate::day_at(seed, ratio, protection);
         let run = run(&day);
-        (day, run)
+        (name, day, run)
     });
-    let headings = Vec::from_iter(
-        nodes
-            .iter()
-            .map(|((name, _), ratio)| format!("{name} {ratio}")),
+    let headings = Vec::from_iter(nodes.iter().map(|((name, _), _)| *name));
+    let ratios = Vec::from_iter(nodes.iter().map(|(_, ratio)| ratio));
+    check(
+        &format!("Days at the limits of overcommit {ratios:?}"),
+        &headings,
+        &days,
+        describe,
     );
-    let groups = nodes.iter().zip(&headings).map(|(node, heading)| {
-        let runs = runs.iter().filter(|(day, _)| node_of(day.seed) == *node);
-        (heading.as_str(), runs.map(|(_, run)| run).collect())
-    });
-    show(
-        "Days at the limit of overcommit",
-        &Summary(groups.collect()),
-    );
-    let days = Vec::from_iter(runs.iter().map(|(day, run)| (day, &run.with_agent)));
-    check(&days, known::AT_THE_LIMIT, |day| day.swap > 0, describe);
 }
 
 #[test]

@@ -10,6 +10,8 @@ pub const OWN_USE: i64 = 2048;
 pub const QEMU: i64 = 150;
 /// The tag of the profile whose guests may grow to twice their configured size. All other settings are the built-in ones.
 pub const LARGE: &str = "autoscale-large";
+/// The same with `policy: threshold`.
+pub const LARGE_BY_THRESHOLD: &str = "autoscale-threshold";
 /// The tag of the profile with `shrink: always`. Without that setting, the agent never reduces a container.
 pub const SHRINKING: &str = "autoscale-shrinking";
 /// The speed at which an ordinary job on KVM fills the page cache of its guest, in MiB a second.
@@ -22,6 +24,7 @@ pub struct Day {
     pub sizes_fit: bool,
     pub memory: i64,
     pub swap: i64,
+    pub balloon: BalloonSpeed,
     pub guests: Vec<Guest>,
     /// The second from which the guests read their files.
     pub caches_fill_at: u32,
@@ -31,6 +34,37 @@ pub struct Day {
     pub events: Vec<Event>,
     /// The commands for all guests at [`END`].
     pub last_commands: [Command; 2],
+}
+
+/// The speeds of a balloon in MiB a second.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BalloonSpeed {
+    pub name: &'static str,
+    pub takes_free: i64,
+    /// For pages that the guest has touched.
+    pub takes_touched: i64,
+    pub takes_in_overload: i64,
+    pub returns: i64,
+}
+
+impl BalloonSpeed {
+    /// As measured on Proxmox's QEMU in emulation, which returned 215 to 292.
+    pub const EMULATED: Self = Self {
+        name: "emulated",
+        takes_free: 201,
+        takes_touched: 149,
+        takes_in_overload: 45,
+        returns: 215,
+    };
+    /// As published with HyperAlloc (EuroSys 2025). There, a balloon returned 2,396 alone, and 707 if the same thread also touched the
+    /// memory. An overload slows it down as much as in emulation.
+    pub const KVM: Self = Self {
+        name: "KVM",
+        takes_free: 1710,
+        takes_touched: 973,
+        takes_in_overload: 294,
+        returns: 1024,
+    };
 }
 
 /// A VM or a container as the admin created it.
@@ -226,6 +260,11 @@ impl Guest {
         self.system == System::Windows
     }
 
+    /// Whether the guest's profile allows twice its configured size.
+    pub fn may_grow(&self) -> bool {
+        matches!(self.tag, Some(LARGE | LARGE_BY_THRESHOLD))
+    }
+
     pub fn is_container(&self) -> bool {
         matches!(self.system, System::Container { .. })
     }
@@ -352,7 +391,8 @@ impl fmt::Display for Day {
         let (seed, memory, fills) = (self.seed, self.memory, time(self.caches_fill_at));
         writeln!(
             f,
-            "TWIN_SEED={seed}: {configured} MiB of guests on a node of {memory} MiB"
+            "TWIN_SEED={seed}: {configured} MiB of guests on a node of {memory} MiB, with {} balloons",
+            self.balloon.name
         )?;
         for guest in &self.guests {
             let config = guest.config().replace('\n', ", ");

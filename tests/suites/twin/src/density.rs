@@ -4,7 +4,8 @@ use fastrand::Rng;
 use vm_autoscale_model::Protection;
 
 use crate::day::{
-    Begins, CACHES_FILL, Command, Day, Event, Guest, OWN_USE, QEMU, System, Trouble, What,
+    BalloonSpeed, Begins, CACHES_FILL, Command, Day, Event, Guest, OWN_USE, QEMU, System, Trouble,
+    What,
 };
 use crate::generate::{RESERVE, protect, rise_speed};
 use crate::play::Play;
@@ -81,6 +82,7 @@ fn day(seed: u64, count: u32) -> Day {
         sizes_fit: false,
         memory: NODE,
         swap: 0,
+        balloon: BalloonSpeed::EMULATED,
         guests,
         caches_fill_at: HOUR,
         cache_speed: CACHES_FILL,

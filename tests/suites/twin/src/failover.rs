@@ -10,7 +10,7 @@ use vm_autoscale_model::failover::{
 use vm_autoscale_model::{GuestKind, Mib, VmSettings};
 use vm_autoscale_pve::VmConfig;
 
-use crate::day::{Begins, Command, Day, Event, Guest, OWN_USE, System, What};
+use crate::day::{BalloonSpeed, Begins, Command, Day, Event, Guest, OWN_USE, System, What};
 use crate::generate::{RESERVE, cache_speed, rise_speed};
 use crate::judge::Findings;
 use crate::play::Play;
@@ -55,6 +55,7 @@ impl Failover {
             sizes_fit: false,
             memory: 0,
             swap: 0,
+            balloon: BalloonSpeed::EMULATED,
             guests,
             caches_fill_at: if at < 3600 { 0 } else { 3700 },
             cache_speed: cache_speed(&mut rng),

@@ -1,8 +1,8 @@
 //! The twin test: a generated day of a node runs twice in virtual time, with the agent and without it.
 //!
 //! [`day`] describes a day and [`generate`] draws one. `world` is the node, and `agent` runs the real decision, schedule
-//! and cluster protocol on it. `play` joins them with the [`judge`], and [`summary`] adds the findings up. [`failover`] has
-//! days of its own. See docs/dev/twin.md.
+//! and cluster protocol on it. `play` joins them with the [`judge`], and [`summary`] adds the findings up. [`failover`] and
+//! [`rates`] have days of their own. See docs/dev/twin.md.
 
 #![allow(
     missing_docs,
@@ -17,6 +17,7 @@ pub mod failover;
 pub mod generate;
 pub mod judge;
 mod play;
+pub mod rates;
 pub mod summary;
 mod world;
 

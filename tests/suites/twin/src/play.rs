@@ -88,7 +88,9 @@ impl<'a> Play<'a> {
     pub(crate) fn findings(self) -> Findings {
         let mut findings = self.judge.findings;
         if let Some(agent) = self.agent {
-            (findings.log, findings.ticks) = (agent.log, agent.ticks);
+            findings.log = agent.log;
+            findings.changes = agent.changes;
+            findings.ticks = agent.ticks;
         }
         findings
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::Run;
-use crate::judge::{Findings, Kind};
+use crate::judge::{Findings, Kind, Rise};
 
 /// The groups of days, each with its heading.
 #[derive(Debug)]
@@ -46,6 +46,18 @@ impl Summary<'_> {
     ) -> fmt::Result {
         self.row(f, name, |runs| {
             runs.iter().map(|run| count(run)).sum::<usize>().to_string()
+        })
+    }
+
+    fn lost(
+        &self,
+        f: &mut fmt::Formatter<'_>,
+        name: &str,
+        is_counted: fn(&Rise) -> bool,
+    ) -> fmt::Result {
+        self.row(f, name, |runs| {
+            let (lost, all) = lost_rises(runs, is_counted);
+            format!("{lost} of {all}")
         })
     }
 
@@ -102,15 +114,24 @@ impl fmt::Display for Summary<'_> {
                 false => self.sum(f, &format!("{kind:?}"), |run| count(&run.with_agent))?,
             }
         }
-        self.row(f, "rises that need reclaimed memory back", |runs| {
-            let all: u32 = runs.iter().map(|run| run.with_agent.rises).sum();
-            let some: u32 = runs
-                .iter()
-                .map(|run| run.with_agent.rises_into_reclaimed)
-                .sum();
-            format!("{some} of {all}")
+        self.sum(f, "rises", |run| run.with_agent.rises.len())?;
+        self.sum(f, "  that no size of the guest can hold", |run| {
+            run.with_agent.lost_rises(|rise| !rise.is_possible).1
         })?;
-        self.sum(f, "changes and commands", |run| run.with_agent.log.len())?;
+        self.lost(f, "  lost, of the others", |rise| rise.is_possible)?;
+        self.lost(f, "  lost, of those into a ceiling", |rise| {
+            rise.needs_ceiling
+        })?;
+        self.lost(f, "  lost, of those into reclaimed memory", |rise| {
+            rise.needs_return
+        })?;
+        self.sum(f, "changes", |run| run.with_agent.changes)?;
         self.sum(f, "ticks", |run| run.with_agent.ticks)
     }
+}
+
+/// The sums of [`Findings::lost_rises`] in the `runs` with the agent.
+pub fn lost_rises(runs: &[&Run], is_counted: fn(&Rise) -> bool) -> (usize, usize) {
+    let counts = runs.iter().map(|run| run.with_agent.lost_rises(is_counted));
+    counts.fold((0, 0), |sum, (lost, all)| (sum.0 + lost, sum.1 + all))
 }

@@ -368,6 +368,10 @@ impl Executor {
         settings: &[Setting<'_>],
     ) -> Result<(), String> {
         let set = world.qm_set(id, settings);
+        let vm = world.vm_mut(id);
+        if vm.guest.is_container() && vm.config.memory.0 as i64 != vm.configured_size {
+            vm.agents_sizes.push(vm.config.memory.0 as i64);
+        }
         update_notes(world, id, &Occasion::AfterCommand);
         self.checked.insert(id, world.vm(id).text.clone());
         set

@@ -15,7 +15,7 @@ use vm_autoscale_decide::{Learned, plan};
 use vm_autoscale_model::ticks::{Runner, Schedule};
 use vm_autoscale_model::{
     Actor, Amount, Candidate, ChangeResult, ClusterFindings, Hold, MemoryAccount, Method, Mib,
-    Pause, Percentage, Resource, Settings, Shrink,
+    Pause, Percentage, PolicyKind, Resource, Settings, Shrink, VmSettings,
 };
 use vm_autoscale_observe::Readings;
 use vm_autoscale_plans::{
@@ -179,6 +179,7 @@ pub(crate) struct Agent {
     /// The version of /etc/pve, and the second since which it has not changed.
     last_write: (u64, u32),
     pub(crate) log: Vec<(u32, String)>,
+    pub(crate) changes: usize,
     pub(crate) ticks: usize,
 }
 
@@ -192,6 +193,14 @@ impl Agent {
             large.relative.cpu_max,
             large.relative.memory_max,
         ) = ("large".to_owned(), twice, twice);
+        let by_threshold = VmSettings {
+            profile: "threshold".to_owned(),
+            policy: PolicyKind::Threshold,
+            ..large.clone()
+        };
+        settings
+            .profiles
+            .insert(by_threshold.profile.clone(), by_threshold);
         settings.profiles.insert(large.profile.clone(), large);
         let mut shrinking = settings.profiles["default"].clone();
         (shrinking.profile, shrinking.shrink) = ("shrinking".to_owned(), Shrink::Always);
@@ -207,6 +216,7 @@ impl Agent {
             last_change: 0,
             last_write: (0, 0),
             log: Vec::new(),
+            changes: 0,
             ticks: 0,
         }
     }
@@ -224,6 +234,9 @@ impl Agent {
         if world.has(Trouble::AgentDown) {
             if let Some(process) = self.process.take() {
                 process.executor.abandon(world);
+                // The next process has only what this one has stored.
+                let stored = serde_json::to_string(&self.learned).unwrap();
+                self.learned = serde_json::from_str(&stored).unwrap();
             }
             return;
         }
@@ -394,6 +407,7 @@ impl Agent {
             });
         }
         self.last_change = now;
+        self.changes += 1;
         let (vm, outcome) = (change.vm, done.outcome.word());
         self.log.push((
             now,

@@ -13,23 +13,23 @@ use vm_autoscale_model::ticks::{
     LOW_MEMORY_INTERVAL, NORMAL_INTERVAL, SHORT_INTERVAL, has_little_memory,
 };
 use vm_autoscale_model::{
-    Capabilities, Cores, CpuSample, CpuUsage, HostView, Limits, MemoryActivity, MemoryDemand,
-    MemoryNeed, Mib, Moment, Power, PressureGauge, Reading, Reclaimed, RunPhase, RunningChange,
-    Selection, Settings, Source, Unselected, VmId, VmView,
+    Capabilities, Cores, CpuSample, CpuUsage, HostView, Limits, MemoryDemand, MemoryNeed, Mib,
+    Moment, Power, Reading, Reclaimed, RunPhase, RunningChange, Selection, Settings, Source,
+    Unselected, VmId, VmView,
 };
+use vm_autoscale_observe::guest::{self, GuestSystem, StatsTracker};
 use vm_autoscale_observe::{DaemonInputs, Readings, VmReadings};
 use vm_autoscale_pve::qmp::{Answers, Balloon, GuestStats, MemorySize};
 use vm_autoscale_pve::{Running, TargetSize, capabilities};
 
 use super::{CPUS, candidate, span};
+use crate::day::Guest;
 use crate::world::{Place, Qemu, Statistics, Vm, World, moment, node, vm_id};
 
 /// The seconds between two readings of a control group's memory.
 const READ_EVERY: u32 = 5;
 /// The seconds for which the largest reading of a VM's memory counts as its peak.
 const PEAK_LASTS: u32 = 600;
-/// The pages in a MiB.
-const PAGES: u64 = 256;
 
 /// The change of the node's available memory after which all control groups are read at once.
 const MOVED: i64 = 256;
@@ -37,14 +37,14 @@ const MOVED: i64 = 256;
 /// The readings of one QEMU process, each with its second.
 #[derive(Debug, Default)]
 struct Watch {
-    started: u32,
+    started: Option<u32>,
     /// The last answers of the monitor: the size of the balloon, and the statistics.
     answers: Option<(u32, i64, Option<Statistics>)>,
     has_new_statistics: bool,
     is_reduced: bool,
-    /// The last statistics that the observer has seen, and the need from them.
-    need: Option<(Statistics, MemoryNeed)>,
-    gauge: PressureGauge,
+    /// The product's estimate of the need, and its last result.
+    tracker: StatsTracker,
+    need: Option<Reading<MemoryNeed>>,
     resident: Option<(u32, i64)>,
     peak: (u32, i64),
     /// The view without readings, for this file and for a guest with or without statistics. It is slow to make.
@@ -226,9 +226,10 @@ fn add_other(host: &mut HostView, unselected: &mut Unselected, vm: &Vm<'_>, qemu
 impl Watch {
     /// Queries the monitor and reads the control group, if they are due.
     fn update(&mut self, vm: &Vm<'_>, qemu: &Qemu, now: u32) {
-        if self.started != qemu.started {
+        if self.started != Some(qemu.started) {
             *self = Self {
-                started: qemu.started,
+                started: Some(qemu.started),
+                tracker: StatsTracker::new(GuestSystem::of(&vm.config, qemu.deflates_on_oom)),
                 ..Self::default()
             };
         }
@@ -243,30 +244,19 @@ impl Watch {
                 }
         });
         if is_due {
-            self.answers = Some((now, qemu.actual, qemu.statistics));
-            let before = self.need.as_ref().map(|(statistics, _)| *statistics);
-            let new = qemu
-                .statistics
-                .filter(|it| before.is_none_or(|before| before.at != it.at));
-            self.has_new_statistics = new.is_some();
-            if let Some(new) = new {
-                let before = before.filter(|_| vm.guest.reports_stalls).unwrap_or(new);
-                let pressure = self.gauge.add(MemoryActivity {
-                    span: Duration::from_secs(new.at.saturating_sub(before.at).into()),
-                    pages: mib(new.reclaimed - before.reclaimed).0 * PAGES,
-                    stalled: None,
-                    need: mib(new.need),
-                    available: mib(new.available),
-                });
-                let need = MemoryNeed {
-                    need: mib(new.need),
-                    includes_cache: false,
-                    available: Some(mib(new.available)),
-                    pressure: pressure || new.kills > before.kills,
-                    out_of_memory: new.kills > before.kills,
-                };
-                self.need = Some((new, need));
-            }
+            let before = self.answers.replace((now, qemu.actual, qemu.statistics));
+            let stamp = |statistics: Option<Statistics>| statistics.map(|it| it.at);
+            self.has_new_statistics =
+                before.is_none_or(|(.., before)| stamp(before) != stamp(qemu.statistics));
+            let given = (mib(qemu.actual), Some(memory_size(qemu)));
+            self.need = qemu.statistics.map(|statistics| {
+                guest::need(
+                    given,
+                    &guest_stats(vm.guest, statistics),
+                    moment(now),
+                    &mut self.tracker,
+                )
+            });
         }
         if self.resident.is_none_or(|(at, _)| now - at >= READ_EVERY) {
             self.resident = Some((now, qemu.resident));
@@ -295,7 +285,7 @@ impl Watch {
         };
         let mut view = self.outline.get_or_insert_with(make).2.clone();
 
-        let (at, guest) = (moment(now), vm.guest);
+        let at = moment(now);
         (view.uptime, view.resumed) = (
             Reading::known(span(uptime(qemu, now)), at, Source::Proc),
             qemu.is_resumed,
@@ -311,20 +301,18 @@ impl Watch {
         memory.balloon.deflates_on_oom = qemu.deflates_on_oom;
         memory.resident = Reading::known(mib(resident), moment(read), Source::Cgroup);
         (memory.touched, memory.peak) = (memory.resident.clone(), Some(mib(self.peak.1)));
-        memory.offline = reports.then(|| mib(qemu.offline(guest)));
-        memory.killed = statistics
-            .filter(|_| guest.reports_stalls)
-            .map(|it| it.kills);
-        memory.need = match self.need.as_ref().filter(|_| reports) {
-            Some((statistics, need)) => {
-                Reading::known(need.clone(), moment(statistics.at), Source::Guest)
-            }
+        memory.offline = self.tracker.offline(memory_size(qemu));
+        memory.killed = self.tracker.kills();
+        let known = self.need.clone().filter(|need| need.value().is_some());
+        let is_known = known.is_some();
+        memory.need = match known {
+            Some(need) => need,
             None => fixture::memory_need(resident as u64).map(|need| MemoryNeed {
                 includes_cache: true,
                 ..need
             }),
         };
-        if let (false, Reading::Known { at, .. }) = (reports, &mut memory.need) {
+        if let (false, Reading::Known { at, .. }) = (is_known, &mut memory.need) {
             *at = moment(read);
         }
         view.methods = method_states(&view, at);
@@ -389,9 +377,31 @@ fn outline(vm: &Vm<'_>, qemu: &Qemu, reports: bool, settings: &Settings) -> VmVi
     view
 }
 
+fn memory_size(qemu: &Qemu) -> MemorySize {
+    let base = if qemu.has_dimms { 1024 } else { qemu.memory };
+    MemorySize {
+        base: mib(base),
+        plugged: mib(qemu.memory - base),
+    }
+}
+
+/// The `statistics` as QEMU reports them. Only kernels from 6.12 on count their stalls, reclaim and kills.
+fn guest_stats(guest: &Guest, statistics: Statistics) -> GuestStats {
+    let counter = |count: u64| guest.reports_stalls.then_some(count);
+    GuestStats {
+        last_update: Some(moment(statistics.at)),
+        total: Some(mib(statistics.total)),
+        available: Some(mib(statistics.available)),
+        disk_caches: Some(mib(statistics.cache)),
+        oom_kills: counter(statistics.kills),
+        alloc_stalls: counter(statistics.kills + mib(statistics.reclaimed).0),
+        direct_reclaims: counter(mib(statistics.reclaimed).bytes()),
+        ..GuestStats::default()
+    }
+}
+
 /// The answers of the monitor of `qemu`, whose guest has reported its `available` memory at the time of the `last_update`.
 fn answers(qemu: &Qemu, last_update: Option<Moment>, available: Option<Mib>) -> Answers {
-    let base = if qemu.has_dimms { 1024 } else { qemu.memory };
     Answers {
         balloon: Ok(Some(Balloon {
             actual: mib(qemu.actual),
@@ -403,10 +413,7 @@ fn answers(qemu: &Qemu, last_update: Option<Moment>, available: Option<Mib>) -> 
             total: Some(mib(qemu.actual)),
             ..GuestStats::default()
         })),
-        memory: Ok(MemorySize {
-            base: mib(base),
-            plugged: mib(qemu.memory - base),
-        }),
+        memory: Ok(memory_size(qemu)),
         cut_off: None,
         ..Answers::timed_out()
     }

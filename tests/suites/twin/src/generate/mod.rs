@@ -7,8 +7,8 @@ use vm_autoscale_decide::ENOUGH_SWAP;
 use vm_autoscale_model::Protection;
 
 use crate::day::{
-    Begins, CACHES_FILL, Command, Day, END, Event, Guest, LARGE, OWN_USE, QEMU, SHRINKING, System,
-    What,
+    BalloonSpeed, Begins, CACHES_FILL, Command, Day, END, Event, Guest, LARGE, OWN_USE, QEMU,
+    SHRINKING, System, What,
 };
 
 /// The fastest slow rise, in MiB a second. A reduced VM with 512 MiB available survives it for ten seconds.
@@ -28,6 +28,22 @@ pub fn day(seed: u64) -> Day {
     // A node on which the guests do not even fit at rest exists nowhere, so it gets other guests.
     let days = std::iter::repeat_with(|| Draw::day(seed, rng.fork(), overcommit));
     days.take(1000).find(fits_at_rest).unwrap()
+}
+
+/// `day` on a node that has twice the memory for its configured sizes.
+pub fn roomy(day: &Day) -> Day {
+    Day {
+        memory: day.memory * 2,
+        ..day.clone()
+    }
+}
+
+/// `day` with the balloons of KVM.
+pub fn on_kvm(day: &Day) -> Day {
+    Day {
+        balloon: BalloonSpeed::KVM,
+        ..day.clone()
+    }
 }
 
 /// A day of `seed` on a node with this `protection`. With all its VMs running, the node is overcommitted by `ratio` as the
@@ -108,6 +124,7 @@ impl Draw {
             sizes_fit: overcommit.is_none(),
             memory: 0,
             swap: 0,
+            balloon: BalloonSpeed::EMULATED,
             guests: Vec::new(),
             // At once, or after the hour in which the agent only watches a new guest.
             caches_fill_at: if rng.bool() { 0 } else { 3700 },

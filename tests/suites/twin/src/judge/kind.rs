@@ -21,6 +21,11 @@ pub enum Kind {
     MakeRoomInVain,
     FileNotRestored,
     GuestNotRestored,
+    /// The admin has set a size that the agent had written that day. That looks like a tool which puts a saved value back, so the
+    /// earlier configured size stays.
+    EditToAgentsSize,
+    /// A guest is below its configured size, which is pending. The command has said so.
+    AwaitsPowerCycle,
     /// A guest keeps the memory above its configured size that it has taken by `deflate-on-oom`.
     KeepsDeflatedMemory,
     /// A guest keeps more than its configured size in another way.
@@ -105,6 +110,31 @@ impl Kind {
             self,
             Self::HostKill(_) | Self::GuestKill(_) | Self::StartRefused
         )
+    }
+
+    /// Whether no day may have this failure. `sizes_fit` is that of the day.
+    pub fn is_forbidden(self, sizes_fit: bool) -> bool {
+        match self {
+            Self::HostKill(_) => sizes_fit,
+            Self::StartRefused
+            | Self::CommandOvercommits
+            | Self::ReleaseWaits
+            | Self::ReleaseNeverEnds
+            | Self::FileNotRestored
+            | Self::GuestNotRestored
+            | Self::KeepsDeflatedMemory
+            | Self::GuestKeepsMore
+            | Self::UnmanagedKeepsCeiling => true,
+            Self::GuestKill(_)
+            | Self::LossOnlyWithAgent
+            | Self::WorseDay
+            | Self::OwnShrink
+            | Self::ShrinksAndGrows
+            | Self::GrowsWithoutNeed
+            | Self::MakeRoomInVain
+            | Self::EditToAgentsSize
+            | Self::AwaitsPowerCycle => false,
+        }
     }
 
     pub fn is_host_kill(self) -> bool {

@@ -52,17 +52,30 @@ enum Loss {
     Start(u32),
 }
 
+/// A rise that has begun in a run with the agent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Rise {
+    vm: u32,
+    at: u32,
+    /// Whether the rise fits the largest size that the guest can get.
+    pub is_possible: bool,
+    /// Whether it is possible only above the configured size of a VM without `deflate-on-oom`.
+    pub needs_ceiling: bool,
+    /// Whether it needs memory that the agent had reclaimed.
+    pub needs_return: bool,
+    pub is_lost: bool,
+}
+
 /// The result of one run of a day.
 #[derive(Debug, Default, PartialEq)]
 pub struct Findings {
     pub failures: Vec<Failure>,
     /// Each loss, with its index in `failures`.
     losses: Vec<(Loss, usize)>,
-    /// The rises that began, and those among them that needed memory which the agent had reclaimed.
-    pub rises: u32,
-    pub rises_into_reclaimed: u32,
+    pub rises: Vec<Rise>,
     /// The agent's changes and commands, each with its second.
     pub log: Vec<(u32, String)>,
+    pub changes: usize,
     pub ticks: usize,
 }
 
@@ -72,6 +85,15 @@ impl Findings {
             .iter()
             .filter(|failure| is_counted(failure.kind))
             .count()
+    }
+
+    /// How many of the rises that `is_counted` accepts were lost, and how many there were.
+    pub fn lost_rises(&self, is_counted: fn(&Rise) -> bool) -> (usize, usize) {
+        let rises = self.rises.iter().filter(|rise| is_counted(rise));
+        (
+            rises.clone().filter(|rise| rise.is_lost).count(),
+            rises.count(),
+        )
     }
 
     pub fn has_loss(&self) -> bool {
@@ -177,6 +199,10 @@ impl Judge {
                         "guest {id} needs {need} MiB, has {has} and loses {victim:?}; the node has {available} available"
                     );
                     self.lose(world, Loss::Inside(id, victim), kind, what);
+                    for rise in &mut self.findings.rises {
+                        rise.is_lost |= rise.vm == id
+                            && matches!(victim, Victim::Rise { at, .. } if at == rise.at);
+                    }
                 }
             }
         }
@@ -209,9 +235,24 @@ impl Judge {
             return;
         };
         let is_reclaimed = vm.is_managed() && !vm.config.is_auto_ballooned();
-        let needs = (vm.need() + mib).min(vm.configured_size - 1);
-        self.findings.rises += 1;
-        self.findings.rises_into_reclaimed += u32::from(is_reclaimed && has < needs);
+        let peak = vm.need() + mib;
+        let maximum = if vm.is_managed() && vm.guest.may_grow() {
+            vm.configured_size * 2
+        } else {
+            vm.configured_size
+        };
+        let qemu = vm.qemu.as_ref();
+        let is_possible = peak <= qemu.map_or(maximum, |qemu| qemu.memory.min(maximum));
+        self.findings.rises.push(Rise {
+            vm: vm.guest.id,
+            at: world.now,
+            is_possible,
+            needs_ceiling: is_possible
+                && peak > vm.configured_size
+                && qemu.is_some_and(|qemu| !qemu.deflates_on_oom),
+            needs_return: is_reclaimed && has < peak.min(vm.configured_size - 1),
+            is_lost: false,
+        });
     }
 
     /// Judges the free memory for a VM that has started in this second, if `make-room` has worked for it undisturbed.

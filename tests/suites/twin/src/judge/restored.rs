@@ -34,11 +34,12 @@ impl Judge {
             }
             let differences = differences(&vm.configured.text(), &vm.text);
             if !differences.is_empty() {
-                self.fail(
-                    world,
-                    Kind::FileNotRestored,
-                    format!("guest {id}: {differences}"),
-                );
+                let kind = if vm.was_edited_to_agents_size {
+                    Kind::EditToAgentsSize
+                } else {
+                    Kind::FileNotRestored
+                };
+                self.fail(world, kind, format!("guest {id}: {differences}"));
             }
             let Some(has) = given(vm) else { continue };
             let qemu = vm.qemu.as_ref();
@@ -52,6 +53,13 @@ impl Judge {
                     Kind::KeepsDeflatedMemory
                 }
                 true => Kind::GuestKeepsMore,
+                false
+                    if is_small
+                        && vm.config.is_pending("memory")
+                        && vm.config.memory_given().0 as i64 <= has + 1 =>
+                {
+                    Kind::AwaitsPowerCycle
+                }
                 false if is_small || vcpus < guest.cores => Kind::GuestNotRestored,
                 false => continue,
             };

@@ -135,6 +135,9 @@ impl World<'_> {
             let vm = self.vm_mut(id);
             vm.configured.set_now(option, value.as_deref());
             vm.lost_shares_unmanaged |= edit == Edit::DeleteShares && !vm.is_managed();
+            if let Edit::Memory(size) = edit {
+                vm.was_edited_to_agents_size = vm.agents_sizes.contains(&size);
+            }
             if vm.guest.is_container() {
                 vm.configured_size = vm.next_size();
             }

@@ -16,7 +16,9 @@ use vm_autoscale_model::{Moment, NodeName, VmId};
 use vm_autoscale_pve::VmConfig;
 use vm_autoscale_pve::config_file::ConfigLines;
 
-use crate::day::{Begins, CACHES_FILL, Day, END, Edit, Event, Guest, OWN_USE, QEMU, Trouble, What};
+use crate::day::{
+    BalloonSpeed, Begins, CACHES_FILL, Day, END, Edit, Event, Guest, OWN_USE, QEMU, Trouble, What,
+};
 pub(crate) use container::Container;
 pub(crate) use files::Files;
 pub(crate) use programs::{Programs, Victim};
@@ -46,6 +48,7 @@ struct Load {
     /// Whether [`What::CachesFill`] lasts.
     has_jobs: bool,
     is_overloaded: bool,
+    balloon: BalloonSpeed,
 }
 
 impl Load {
@@ -90,6 +93,10 @@ pub(crate) struct Vm<'a> {
     before_rightsize: Option<i64>,
     /// Whether a tool has deleted `shares` while the VM had not opted in.
     pub(crate) lost_shares_unmanaged: bool,
+    /// The sizes that the agent has written to the `memory` of a container.
+    pub(crate) agents_sizes: Vec<i64>,
+    /// Whether the admin's last edit of `memory` has set one of them.
+    pub(crate) was_edited_to_agents_size: bool,
     pub(crate) qemu: Option<Qemu>,
     pub(crate) container: Option<Container>,
     /// The second from which the guest starts, as soon as it can.
@@ -231,6 +238,8 @@ impl<'a> World<'a> {
             configured_size: guest.memory,
             before_rightsize: None,
             lost_shares_unmanaged: false,
+            agents_sizes: Vec::new(),
+            was_edited_to_agents_size: false,
             qemu: None,
             container: None,
             starts_at: None,
@@ -328,6 +337,7 @@ impl<'a> World<'a> {
                 0
             },
             has_jobs: now < self.jobs_until,
+            balloon: day.balloon,
             is_overloaded: self.has(Trouble::Overload) || self.available() < 0,
         };
         for index in 0..self.vms.len() {

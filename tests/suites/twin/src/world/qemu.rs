@@ -6,12 +6,6 @@ use super::Load;
 use super::programs::{Programs, Victim};
 use crate::day::{Guest, QEMU};
 
-/// The speeds of a balloon in MiB a second, as measured on Proxmox's QEMU in emulation: while it takes free pages, while it
-/// takes pages that the guest has touched, on an overloaded node, and while it returns memory (215 to 292).
-const TAKES_FREE: i64 = 201;
-const TAKES_TOUCHED: i64 = 149;
-const TAKES_IN_OVERLOAD: i64 = 45;
-const RETURNS: i64 = 215;
 /// The memory of a QEMU that has never executed its guest, as recorded.
 const PRELAUNCH: i64 = 40;
 /// The speed at which Windows writes zeroes to its memory at boot.
@@ -28,6 +22,9 @@ pub(crate) const WATERMARK: i64 = 74;
 pub(crate) struct Statistics {
     pub(crate) at: u32,
     pub(crate) need: i64,
+    /// MemTotal. It includes the balloon in Windows and with `deflate-on-oom`.
+    pub(crate) total: i64,
+    pub(crate) cache: i64,
     pub(crate) available: i64,
     /// The page cache that was reclaimed since the boot, for programs or for the balloon.
     pub(crate) reclaimed: i64,
@@ -153,11 +150,15 @@ impl Qemu {
     /// The memory that the balloon can take in this second. It takes the free pages of the guest first. Linux has reported
     /// those to the node already, so that frees nothing there.
     fn takes(&self, guest: &Guest, load: Load) -> i64 {
-        let free = (self.usable(guest) - self.used - self.cache - WATERMARK).clamp(0, TAKES_FREE);
-        match (load.is_overloaded, guest.is_windows()) {
-            (true, _) => TAKES_IN_OVERLOAD,
-            (false, true) => TAKES_TOUCHED,
-            (false, false) => free + TAKES_TOUCHED * (TAKES_FREE - free) / TAKES_FREE,
+        let speed = load.balloon;
+        let free =
+            (self.usable(guest) - self.used - self.cache - WATERMARK).clamp(0, speed.takes_free);
+        if load.is_overloaded {
+            speed.takes_in_overload
+        } else if guest.is_windows() {
+            speed.takes_touched
+        } else {
+            free + speed.takes_touched * (speed.takes_free - free) / speed.takes_free
         }
     }
 
@@ -176,7 +177,7 @@ impl Qemu {
             };
             return None;
         }
-        let most = (self.actual + RETURNS).min(self.memory);
+        let most = (self.actual + load.balloon.returns).min(self.memory);
         if !self.rests && self.actual != self.target {
             self.actual = self
                 .target
@@ -214,8 +215,22 @@ impl Qemu {
         if (now + guest.id).is_multiple_of(self.polls_every) {
             self.statistics = self.measured;
         }
+        let boot_memory = if self.has_dimms {
+            WITHOUT_DIMMS
+        } else {
+            self.memory
+        };
+        let total = if guest.is_windows() {
+            self.memory
+        } else if self.deflates_on_oom {
+            self.memory - self.offline(guest) - boot_memory / 64
+        } else {
+            usable - boot_memory / 64
+        };
         self.measured = Some(Statistics {
             at: now,
+            total,
+            cache: self.cache,
             need: usable - available,
             available,
             reclaimed: self.reclaimed,

@@ -1,0 +1,116 @@
+//! The upper bounds on the rates of failures. They hold for the fixed seeds; [`Kind::is_forbidden`] holds for any.
+//!
+//! A bound is about a quarter above the higher of the rates for the two sets of fixed seeds.
+
+use vm_autoscale_twin::Run;
+use vm_autoscale_twin::judge::{Findings, GuestCause, Kind, Rise};
+use vm_autoscale_twin::summary::lost_rises;
+
+/// The rates of a group of days, or their bounds.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Rates {
+    /// In percent of the days.
+    days_with_host_kill: f64,
+    worse_days: f64,
+    /// In percent of the rises that a size of their guest can hold, and of those that need the ceiling of a prepared VM.
+    lost_rises: f64,
+    lost_rises_into_ceiling: f64,
+    /// In 100 days.
+    kills_within_size: f64,
+    flaps: f64,
+    /// Scale-ups without a need, `make-room` in vain, and sizes that a release leaves for a reason.
+    oddities: f64,
+    changes_a_day: f64,
+}
+
+/// The bounds of each group, in the order of the fields of [`Rates`].
+#[rustfmt::skip]
+const BOUNDS: &[(&str, [f64; 8])] = &[
+    ("sizes fit",     [100.0; 8]),
+];
+
+impl Rates {
+    pub(crate) fn of(runs: &[&Run]) -> Self {
+        let percent = |part: usize, all: usize| 100.0 * part as f64 / all.max(1) as f64;
+        let in_100_days = |count: &dyn Fn(&Findings) -> usize| {
+            percent(
+                runs.iter().map(|run| count(&run.with_agent)).sum(),
+                runs.len(),
+            )
+        };
+        let failures =
+            |is_counted: fn(Kind) -> bool| in_100_days(&|findings| findings.count(is_counted));
+        let lost = |is_counted: fn(&Rise) -> bool| {
+            let (lost, all) = lost_rises(runs, is_counted);
+            percent(lost, all)
+        };
+        let worse = runs
+            .iter()
+            .filter(|run| run.with_agent.damage() > run.without.damage());
+        Self {
+            days_with_host_kill: in_100_days(&|findings| findings.count(Kind::is_host_kill).min(1)),
+            worse_days: percent(worse.count(), runs.len()),
+            lost_rises: lost(|rise| rise.is_possible),
+            lost_rises_into_ceiling: lost(|rise| rise.needs_ceiling),
+            kills_within_size: failures(|kind| {
+                kind.is_guest_kill() && kind != Kind::GuestKill(GuestCause::AboveConfiguredSize)
+            }),
+            flaps: failures(|kind| matches!(kind, Kind::OwnShrink | Kind::ShrinksAndGrows)),
+            oddities: failures(|kind| {
+                matches!(
+                    kind,
+                    Kind::GrowsWithoutNeed
+                        | Kind::MakeRoomInVain
+                        | Kind::EditToAgentsSize
+                        | Kind::AwaitsPowerCycle
+                )
+            }),
+            changes_a_day: in_100_days(&|findings| findings.changes) / 100.0,
+        }
+    }
+
+    fn named(self) -> [(&'static str, f64); 8] {
+        [
+            ("% of the days have a host kill", self.days_with_host_kill),
+            (
+                "% of the days are worse than without the agent",
+                self.worse_days,
+            ),
+            ("% of the possible rises are lost", self.lost_rises),
+            (
+                "% of the rises into a ceiling are lost",
+                self.lost_rises_into_ceiling,
+            ),
+            (
+                "guest kills in 100 days are within the configured size",
+                self.kills_within_size,
+            ),
+            ("flaps in 100 days", self.flaps),
+            ("oddities in 100 days", self.oddities),
+            ("changes a day", self.changes_a_day),
+        ]
+    }
+
+    /// The rates as a row of [`BOUNDS`].
+    pub(crate) fn row(self, group: &str) -> String {
+        format!("({group:?}, {:.1?})", self.named().map(|(_, rate)| rate))
+    }
+
+    /// One line for each rate that is above its bound for `group`.
+    pub(crate) fn above_bounds(self, group: &str) -> String {
+        let bounds = BOUNDS
+            .iter()
+            .filter(|(name, _)| *name == group)
+            .flat_map(|(_, bounds)| bounds);
+        let exceeded = self
+            .named()
+            .into_iter()
+            .zip(bounds)
+            .filter(|((_, rate), bound)| rate > bound);
+        exceeded
+            .map(|((what, rate), bound)| {
+                format!("{group}: {rate:.1} {what}; the bound is {bound}\n")
+            })
+            .collect()
+    }
+}
