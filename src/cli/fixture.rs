@@ -59,6 +59,7 @@ fn vm(number: u32, name: &str) -> VmState {
         auto_ballooning: false,
         ranges: Default::default(),
         configured_memory: None,
+        memory_target: None,
         windows: Vec::new(),
         limits: UserLimits::default(),
         allow: Allow::default(),

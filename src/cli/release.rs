@@ -352,14 +352,22 @@ fn release(
     layout: &Layout,
 ) -> Result<Progress, Failure> {
     let force = args.force;
-    let mut reply = match offline {
-        Some(lock) => block_on(offline::release(lock, layout, vm, kind, force))??,
+    let reply = match offline {
+        Some(lock) => {
+            block_on(offline::release(lock, layout, vm, kind, force))?.map_err(Failure::from)
+        }
         None => agent::send(
             layout,
             Method::POST,
             &path(kind, vm),
             fields(json!({}), force),
-        )?,
+        ),
+    };
+    let mut reply = match reply {
+        Err(_) if args.undo_prepare && preparation::is_only_prepared(layout, vm)? => {
+            Reply::Done(Released::unchanged(vm, kind))
+        }
+        reply => reply?,
     };
     if args.undo_prepare && kind == GuestKind::Qemu {
         match &mut reply {

@@ -116,6 +116,11 @@ impl SharedAccount {
 }
 
 impl Context {
+    /// The account of the daemon's last decision, if there is one.
+    pub(super) fn last_account(&self) -> Option<MemoryAccount> {
+        self.account.as_ref()?.last.borrow().1.clone().ok()
+    }
+
     /// The present account. Other commands of the daemon wait for theirs until the guard is dropped.
     pub(super) async fn memory_account(&self) -> (Option<OwnedMutexGuard<()>>, Account) {
         let Some(shared) = &self.account else {

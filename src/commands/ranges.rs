@@ -15,8 +15,8 @@ use super::next_start::{is_free, state_of};
 use super::{Context, Daemon, assess, prepare, queue};
 use vm_autoscale_host::pools;
 use vm_autoscale_model::{
-    CapabilityCause, ConfiguredOptions, Gap, GuestKind, Power, Reason, Resource, ScalingRange,
-    Settings, Snapshot, UserLimits, VmId, VmView,
+    CapabilityCause, ConfiguredOptions, Gap, GuestKind, MemoryAccount, Power, Reason, Resource,
+    ScalingRange, Settings, Snapshot, UserLimits, VmId, VmView,
 };
 use vm_autoscale_plans::Assessment;
 use vm_autoscale_pve::VmConfig;
@@ -63,6 +63,7 @@ struct Facts {
     limits: Option<UserLimits>,
     obstacles: [Option<Discriminant<CapabilityCause>>; 3],
     leaves_vcpus_offline: bool,
+    is_ceiling_too_high: bool,
 }
 
 /// A configuration that is cheap to compare as long as the observer has not read it again.
@@ -101,6 +102,7 @@ pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
         return;
     }
     let context = daemon.context();
+    let account = context.last_account();
     let mut ranges = std::mem::take(&mut daemon.queue().ranges);
     let earlier = ranges.settings.replace(Arc::clone(&context.settings));
     if earlier
@@ -143,7 +145,7 @@ pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
             to_prepare = Some(vm.id);
             continue;
         }
-        let facts = facts(daemon, vm, snapshot);
+        let facts = facts(daemon, vm, snapshot, account.as_ref());
         let is_due = facts != guest.facts || guest.again.is_some_and(|again| now >= again);
         if is_due && !ranges.is_running && to_assess.len() < AT_A_TIME {
             let readings = daemon.guests().vm_readings(vm.id);
@@ -170,8 +172,13 @@ pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
         ..
     } = context;
     // Other parts report the files and the settings that cannot be used.
-    let assess =
-        move |(vm, readings)| Some((vm, assess(&layout, &node, &settings, vm, readings).ok()?));
+    let assess = move |(vm, readings)| {
+        let account = || account.clone().ok_or_else(String::new);
+        Some((
+            vm,
+            assess(&layout, &node, &settings, vm, readings, account).ok()?,
+        ))
+    };
     let work = pools::RANGES.run(move || Vec::from_iter(to_assess.into_iter().filter_map(assess)));
     queue::spawn(daemon, work, |daemon, found| {
         daemon.queue().ranges.is_running = false;
@@ -181,7 +188,12 @@ pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
     });
 }
 
-fn facts(daemon: &dyn Daemon, vm: &VmView, snapshot: &Snapshot) -> Option<Facts> {
+fn facts(
+    daemon: &dyn Daemon,
+    vm: &VmView,
+    snapshot: &Snapshot,
+    account: Option<&MemoryAccount>,
+) -> Option<Facts> {
     Some(Facts {
         config: SameConfig(Arc::clone(daemon.guests().config(vm.id)?)),
         configured: vm.configured_options,
@@ -189,6 +201,13 @@ fn facts(daemon: &dyn Daemon, vm: &VmView, snapshot: &Snapshot) -> Option<Facts>
         obstacles: [&vm.can.vcpus, &vm.can.balloon, &vm.can.dimm]
             .map(|can| can.obstacle().map(discriminant)),
         leaves_vcpus_offline: daemon.state()?.leaves_vcpus_offline(vm.id),
+        is_ceiling_too_high: account.is_some_and(|account| {
+            account.is_ceiling_too_high(
+                vm.id,
+                vm.configured_options.most_memory(),
+                vm.memory.balloon.deflates_on_oom,
+            )
+        }),
     })
 }
 

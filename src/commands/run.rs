@@ -9,7 +9,7 @@ use vm_autoscale_cluster::{Denied, Mounted, OwnedConfig, may_fail_over};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
 use vm_autoscale_model::present::detail;
-use vm_autoscale_model::{NodeName, OutcomeCause, Settings, VmId};
+use vm_autoscale_model::{MemoryAccount, NodeName, OutcomeCause, Settings, VmId};
 use vm_autoscale_observe::{ContainerReadings, VmReadings, start_nodes};
 use vm_autoscale_plans::{
     Assessment, CommandReadings, GuestCommand, Inputs, Needed, Plan, PrepareOrder, Refusal,
@@ -74,6 +74,12 @@ async fn next_plan<C: GuestCommand + Send + 'static>(
             Err(Refusal::Needs(Needed::Container)) => {
                 readings.container = Some(ContainerReadings::read(layout, vm, config).await);
             }
+            Err(Refusal::Needs(Needed::Memory))
+                if !command.commits_memory()
+                    && let Some(account) = context.last_account() =>
+            {
+                readings.memory = Some(Ok(account));
+            }
             Err(Refusal::Needs(Needed::Memory)) => {
                 let account;
                 (_turn, account) = context.memory_account().await;
@@ -130,7 +136,8 @@ fn read_inputs<T>(
     Ok((guest, result))
 }
 
-/// Assesses the guest `vm` with its stored limits. A container needs no `readings`. Blocks.
+/// Assesses the guest `vm` with its stored limits. A container needs no `readings`, and only a ceiling needs the `account`.
+/// Blocks.
 ///
 /// # Errors
 /// The guest is not on this node, or it or its limits cannot be read.
@@ -140,13 +147,18 @@ pub(crate) fn assess(
     settings: &Settings,
     vm: VmId,
     readings: Option<VmReadings>,
+    account: impl FnOnce() -> Result<MemoryAccount, String>,
 ) -> Result<Assessment, Refusal> {
-    let readings = CommandReadings {
+    let mut readings = CommandReadings {
         vm: readings.map(Ok),
         ..CommandReadings::default()
     };
     let assess =
         |inputs: &Inputs<'_, Mounted>| Assessment::new(inputs, PrepareOrder::for_limits(vm));
+    match read_inputs(layout, node, settings, vm, &readings, assess)?.1 {
+        Err(Refusal::Needs(Needed::Memory)) => readings.memory = Some(account()),
+        assessed => return assessed,
+    }
     read_inputs(layout, node, settings, vm, &readings, assess)?.1
 }
 

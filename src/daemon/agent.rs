@@ -24,8 +24,8 @@ use vm_autoscale_decide as decide;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    Change, ChangeResult, ClusterFindings, EventKind, FileUpdate, Mib, Moment, NodeName, Outcome,
-    Plan, Reading, Reclaimed, Snapshot, VmId,
+    Change, ChangeResult, ClusterFindings, EventKind, Mib, Moment, NodeName, Outcome, Plan,
+    Reading, Reclaimed, Snapshot, VmId,
 };
 use vm_autoscale_observe::Readings;
 use vm_autoscale_pve::{CommandLimits, Qm};
@@ -182,11 +182,11 @@ impl Agent {
             .record_tick(due, began, settings.check_interval);
     }
 
-    /// Watches the reduced guests closely, and updates the files that must follow their sizes.
+    /// Watches the guests that can grow closely, and updates the files that must follow their sizes.
     fn follow_reclaimed(&mut self, reclaimed: &Reclaimed) {
         self.inputs
             .observer
-            .watch_reduced(|vm| reclaimed.configured.contains_key(&vm));
+            .watch_closely(|vm| reclaimed.watched.contains(&vm));
         for (vm, update) in &reclaimed.file_updates {
             commands::update_file(self, *vm, *update);
         }
@@ -197,7 +197,7 @@ impl Agent {
         if self
             .guests()
             .config(vm)
-            .is_some_and(|config| !config.is_auto_ballooned())
+            .is_some_and(|config| !config.auto_ballooning().can_lower())
         {
             let guest = self.guests().vm_ref(vm);
             tracing::warn!(
@@ -409,12 +409,7 @@ impl Agent {
         self.observe().await;
         let mut tried = BTreeSet::new();
         loop {
-            // CPU usage is the difference between two samples, and a VM gets more cores only after two consecutive
-            // samples of full usage.
-            for _ in 0..2 {
-                tokio::time::sleep(super::SAMPLE_EVERY).await;
-                self.inputs.sample_counters().await;
-            }
+            self.take_two_samples().await;
             let (mut snapshot, mut plan) = self.decide().await;
             if self.inputs.programs.any_in_use() {
                 // The next decision uses the answers of the programs. The first answer can take as long as the start of
@@ -447,27 +442,41 @@ impl Agent {
             let begun = self.changes.resources();
             tried.extend(begun.iter().copied());
             self.finish(super::LONGEST_CHANGE).await;
-            // No later tick updates the files.
-            let returns = plan.changes.iter().filter(|change| change.grows());
-            let returns = returns.filter_map(|change| plan.reclaimed.live_size(change));
-            let lasting = returns.filter(|live| {
-                let memory = snapshot.vms.get(&live.vm).map(|vm| &vm.memory);
-                memory.is_some_and(|it| {
-                    !it.balloon.is_automatic()
-                        && it.balloon.configured.unwrap_or(it.configured) < live.size
-                })
-            });
-            let sizes = lasting.map(|live| (live.vm, FileUpdate::Size(live.method, live.size)));
-            for (vm, update) in sizes.chain(plan.reclaimed.file_updates.iter().copied()) {
-                commands::update_file(self, vm, update);
-                self.finish(super::LONGEST_CHANGE).await;
-            }
+            self.update_files_once(&plan).await;
             if begun.is_empty() || !self.changes.are_postponed() {
                 let state = self.records.state.get().cloned().unwrap_or(decided);
                 self.inputs.programs.stop().await;
                 self.close().await;
                 return state;
             }
+        }
+    }
+
+    /// Updates the files that must follow the sizes after `plan`, because no later tick does.
+    async fn update_files_once(&mut self, plan: &Plan) {
+        let mut updates = plan.reclaimed.file_updates.clone();
+        let has_moved = plan
+            .changes
+            .iter()
+            .any(|change| plan.reclaimed.live_size(change).is_some());
+        // Ending auto-ballooning and writing the size are two updates.
+        for decides_again in [has_moved, has_moved, false] {
+            for (vm, update) in std::mem::take(&mut updates) {
+                commands::update_file(self, vm, update);
+                self.finish(super::LONGEST_CHANGE).await;
+            }
+            if decides_again {
+                self.take_two_samples().await;
+                updates = self.decide().await.1.reclaimed.file_updates;
+            }
+        }
+    }
+
+    /// CPU usage is the difference between two samples, and a VM gets more cores only after two consecutive samples of full usage.
+    async fn take_two_samples(&mut self) {
+        for _ in 0..2 {
+            tokio::time::sleep(super::SAMPLE_EVERY).await;
+            self.inputs.sample_counters().await;
         }
     }
 

@@ -5,15 +5,17 @@ use std::collections::BTreeSet;
 use serde::{Serialize, Serializer};
 
 use super::{Gain, Scaling};
+use crate::commands::account_without_daemon;
 use crate::commands::assess;
+use std::sync::OnceLock;
 use vm_autoscale_cluster::{
     self as cluster, Aftermath, Conflict, GuestState, Mounted, OwnedConfig,
 };
 use vm_autoscale_host::NodeMemory;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    EXCLUDING_TAG, Finding, Gap, GuestAgentUse, GuestKind, NodeName, Resource, ScalingRange,
-    Selection, Setting, Settings, Start, Subject, VmId, VmName, VmSettings,
+    EXCLUDING_TAG, Finding, Gap, GuestAgentUse, GuestKind, MemoryAccount, NodeName, Resource,
+    ScalingRange, Selection, Setting, Settings, Start, Subject, VmId, VmName, VmSettings,
 };
 use vm_autoscale_observe::{Inspection, inspect_as_configured};
 use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs};
@@ -129,18 +131,28 @@ pub(crate) async fn guest_ranges(
     ) else {
         return Vec::new();
     };
-    examine(layout, &node, settings, &datacenter, state, vm)
-        .await
-        .ranges
+    examine(
+        layout,
+        &node,
+        settings,
+        &datacenter,
+        state,
+        &OnceLock::new(),
+        vm,
+    )
+    .await
+    .ranges
 }
 
-/// Inspects `vm` with the settings that it has, or would have after an opt-in.
+/// Inspects `vm` with the settings that it has, or would have after an opt-in. The first guest that needs the `account` of the
+/// node reads it.
 pub(super) async fn examine(
     layout: &Layout,
     node: &NodeName,
     settings: &Settings,
     datacenter: &Datacenter,
     state: Option<&State>,
+    account: &OnceLock<Result<MemoryAccount, String>>,
     vm: VmId,
 ) -> VmFindings {
     let fallback = VmSettings::default();
@@ -197,7 +209,11 @@ pub(super) async fn examine(
         }
     };
     let mut gains = Gain::of(&found);
-    let assessment = assess(layout, node, settings, vm, found.readings.clone());
+    let assessment = assess(layout, node, settings, vm, found.readings.clone(), || {
+        account
+            .get_or_init(|| account_without_daemon(layout, node, settings))
+            .clone()
+    });
     let mut ranges = assessment.map(|it| it.reach.ranges).unwrap_or_default();
     if state.is_some_and(|state| state.leaves_vcpus_offline(vm)) {
         ranges

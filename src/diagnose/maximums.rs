@@ -109,18 +109,24 @@ const MEASURE_WITHIN: Duration = Duration::from_secs(10);
 pub(crate) async fn measure(layout: &Layout, node: &NodeName, vms: &[VmId]) -> Needs {
     let pvesh = Pvesh::new(layout, CommandLimits::default());
     let guests = pvesh.cluster_resources().await.unwrap_or_default();
-    let running = |guest: &&GuestResources| guest.status == "running" && vms.contains(&guest.vmid);
     let mut needs = Needs::new();
     let until = Instant::now() + MEASURE_WITHIN;
-    for guest in guests.iter().filter(running) {
+    for &vm in vms {
         if Instant::now() >= until {
             break;
         }
-        let cores = guest.cpu_used().map(Cores::from_f64).map(Amount::Cpu);
-        let found = inspect(layout, node, guest.vmid, &VmSettings::default(), false).await;
+        // Proxmox VE lists a VM as running only some seconds after its start, so its memory is read in any case.
+        let listed = guests
+            .iter()
+            .find(|guest| guest.vmid == vm && guest.status == "running");
+        let cores = listed
+            .and_then(GuestResources::cpu_used)
+            .map(Cores::from_f64)
+            .map(Amount::Cpu);
+        let found = inspect(layout, node, vm, &VmSettings::default(), false).await;
         let memory = found.and_then(|found| found.need).ok();
         let known = [cores, memory.map(Amount::Memory)].into_iter().flatten();
-        needs.insert(guest.vmid, known.collect());
+        needs.insert(vm, known.collect());
     }
     needs
 }

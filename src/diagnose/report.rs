@@ -94,6 +94,7 @@ impl DoctorReport {
         let unused = unused.filter(|(vm, of, _)| of == node && only.is_none_or(|only| only == *vm));
         attention.extend(unused.map(|(vm, _, why)| Finding::new(Subject::guest(vm), why)));
         let mut findings = Vec::new();
+        let account = std::sync::OnceLock::new();
         for vm in &vms {
             findings.push(
                 examine(
@@ -102,6 +103,7 @@ impl DoctorReport {
                     &settings,
                     &datacenter,
                     state.as_ref().ok(),
+                    &account,
                     *vm,
                 )
                 .await,

@@ -17,8 +17,8 @@ use vm_autoscale_cluster::{self as cluster, Authorization, Baseline, Mounted, pa
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{clock, pools};
 use vm_autoscale_model::{
-    Amount, ByHand, Change, ChangeResult, GuestKind, Method, NodeName, Outcome, OutcomeCause,
-    Reading, Settings, Slots, Snapshot, VmId,
+    Amount, ByHand, Change, ChangeResult, GuestKind, NodeName, Outcome, OutcomeCause, Reading,
+    Settings, Slots, Snapshot, VmId,
 };
 use vm_autoscale_pve::{CommandLimits, Qm, VmConfig, pmxcfs};
 
@@ -223,21 +223,7 @@ impl Executor {
             was_written,
         } = made;
         // Read back: first the value of the method, then whether the guest uses it.
-        let floor = self.setter(change.method.guest()).floors.hold(change.vm);
-        let overtaken = async {
-            match (change.method, change.to) {
-                (Method::Balloon, Amount::Memory(to)) => floor.until_above(to).await,
-                _ => std::future::pending().await,
-            }
-        };
-        let (read_back, is_moving) = tokio::select! {
-            biased;
-            () = overtaken => {
-                let now = actuator.read(change.vm, change.method).await;
-                return (Outcome::Skipped(OutcomeCause::Overtaken), now);
-            }
-            settled = read_until_target(actuator, change) => settled,
-        };
+        let (read_back, is_moving) = read_until_target(actuator, change).await;
         self.onliner.after(change);
         let guest = await_guest(actuator, change, &read_back, &before).await;
         // Proxmox VE can store the option as pending, and an admin can overwrite it meanwhile.

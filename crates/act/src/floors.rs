@@ -1,7 +1,7 @@
-//! Keeps a slow `qm` or `pct` command from taking away memory that the agent has returned in the meantime.
+//! Keeps a slow `qm` or `pct` command from taking away memory that the agent has given in the meantime.
 //!
 //! `qm set --balloon` and `pct set --memory` apply their size seconds after they start. So all tasks that set the memory
-//! of a guest share a lower bound, its floor. Returning memory raises the floor, and kills any command that would set
+//! of a guest share a lower bound, its floor. A scale-up raises the floor, and kills any command that would set
 //! less.
 
 use std::collections::HashMap;
@@ -18,10 +18,19 @@ pub(super) struct Floors(Arc<Mutex<HashMap<VmId, Weak<Floor>>>>);
 /// The least memory of one guest, while the agent sets its memory.
 #[derive(Debug, Default)]
 pub(super) struct Floor {
-    /// The highest size up to which memory was returned. A task locks it while it sets the size, so that no other lowers it.
-    pub(super) target: tokio::sync::Mutex<Mib>,
+    /// A task locks this while it sets the size, so that no other replaces it.
+    pub(super) target: tokio::sync::Mutex<NewestTarget>,
     /// The size below which commands are killed. Each command has a receiver until it has ended.
     pub(super) enforced: watch::Sender<Mib>,
+}
+
+/// The last size that the agent has set without a command, while a task holds the floor.
+#[derive(Debug, Default)]
+pub(super) struct NewestTarget {
+    /// The highest size to which the guest was raised since the last shrink; zero if there is none.
+    pub(super) raised: Mib,
+    /// The target of a shrink that no scale-up has followed.
+    pub(super) lowered: Option<Mib>,
 }
 
 impl Floors {

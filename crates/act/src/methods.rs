@@ -5,8 +5,8 @@ use std::time::Duration;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    Amount, CapabilityCause, Change, Cores, Method, Mib, Outcome, OutcomeCause, QEMU_THREADS,
-    Reading, SizeOption, Source, VmId,
+    Amount, CapabilityCause, Change, Cores, Method, Outcome, OutcomeCause, QEMU_THREADS, Reading,
+    SizeOption, Source, VmId,
 };
 use vm_autoscale_pve::cgroup::Cgroup;
 use vm_autoscale_pve::{Hotplug, SMALLEST_DIMM, VmConfig, qmp, start_rules};
@@ -56,18 +56,9 @@ pub(super) fn options(change: &Change, config: &VmConfig) -> Vec<(&'static str, 
             };
             vec![("cpulimit", exact_cpu_limit(to.max(least)))]
         }
-        (Method::Balloon, Amount::Memory(to)) => {
-            let to = differing_from_configured(to, change.grows(), config.balloon);
-            let balloon = ("balloon", to.0.to_string());
-            // Proxmox VE passes the value to QEMU only with `shares: 0`. It sets `shares` before `balloon` within one
-            // call.
-            match config.shares {
-                Some(0) => vec![balloon],
-                _ => vec![("shares", "0".to_owned()), balloon],
-            }
-        }
-        (_, Amount::Memory(to)) => vec![("memory", to.0.to_string())],
-        (method, Amount::Cpu(_)) => unreachable_pair(method),
+
+        (Method::Dimm, Amount::Memory(to)) => vec![("memory", to.0.to_string())],
+        (method, _) => unreachable_pair(method),
     }
 }
 
@@ -111,29 +102,12 @@ fn exact_cpu_limit(to: Cores) -> String {
     format!("{}", f64::from(percent) / 100.0)
 }
 
-/// A balloon size that differs from the configured one.
-///
-/// Proxmox VE ignores an option that equals the configured value and does not inform QEMU (pve-guest-common:
-/// AbstractConfig.pm: cleanup_pending), even if pvestatd has moved the balloon since. A difference of one MiB makes it
-/// a change.
-fn differing_from_configured(to: Mib, grows: bool, configured: Option<Mib>) -> Mib {
-    match configured {
-        Some(configured) if configured == to && grows => Mib(to.0 - 1),
-        Some(configured) if configured == to => Mib(to.0 + 1),
-        _ => to,
-    }
-}
-
 /// Whether `config` has the target of `change`. Always true for CPU limits and for the cores of a container, which are not
 /// compared.
 pub(super) fn is_configured(change: &Change, config: &VmConfig) -> bool {
     match (change.method, change.to) {
         (Method::Vcpus, Amount::Cpu(to)) => config.plugged_vcpus() == to.ceil(),
-        // See `differing_from_configured`.
-        (Method::Balloon, Amount::Memory(to)) => {
-            let is_target = |balloon: Mib| balloon.0.abs_diff(to.0) <= 1;
-            config.balloon.is_some_and(is_target)
-        }
+
         (Method::Dimm | Method::Limit, Amount::Memory(to)) => config.memory == to,
         _ => true,
     }
@@ -150,10 +124,10 @@ pub(super) fn is_at_target(change: &Change, read_back: &Reading<Amount>) -> bool
     ) == Outcome::Applied
 }
 
-/// [`Change`]s from `decide` never combine a method with an amount of the other resource.
+/// [`Change`]s from `decide` never combine a method with an amount of the other resource, and no `qm` moves a balloon.
 fn unreachable_pair(method: Method) -> Vec<(&'static str, String)> {
     tracing::error!(
-        "internal error: the amount for {method} has the wrong unit; the agent changes nothing"
+        "internal error: `qm` cannot make this change of {method}; the agent changes nothing"
     );
     Vec::new()
 }
@@ -307,18 +281,6 @@ mod tests {
             // The same computation as in Perl: int($cpulimit * 100).
             let percent = (written * 100.0).trunc() / 100.0;
             assert!((percent - written).abs() < 1e-9, "{milli}: {written}");
-        }
-    }
-
-    #[test]
-    fn a_balloon_that_equals_the_configured_one_stops_just_before_its_target() {
-        for (configured, grows, set) in
-            [(2048, true, 2047), (2048, false, 2049), (1024, true, 2048)]
-        {
-            assert_eq!(
-                differing_from_configured(Mib(2048), grows, Some(Mib(configured))),
-                Mib(set)
-            );
         }
     }
 }

@@ -8,7 +8,8 @@ use tokio::time::Instant;
 
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    Amount, Change, Method, Mib, Outcome, OutcomeCause, Reading, Resource, VmId, lock,
+    Amount, AutoBallooning, Change, Method, Mib, Outcome, OutcomeCause, Reading, Resource, VmId,
+    lock,
 };
 use vm_autoscale_pve::{Hotplug, VmConfig, qmp};
 
@@ -98,8 +99,7 @@ impl Qemu {
     /// Whether the admin switched auto-ballooning off with a `balloon` of all memory. With more DIMMs, this `balloon`
     /// would let pvestatd take the new memory from the guest again.
     async fn has_needless_balloon(&self, vm: VmId, config: &VmConfig) -> Result<bool, SetError> {
-        let is_minimum = config.shares != Some(0) && !config.is_pending("balloon");
-        if !is_minimum || config.balloon != Some(config.memory) {
+        if config.auto_ballooning() != AutoBallooning::OnlyRaises || config.is_pending("balloon") {
             return Ok(false);
         }
         // The agent can also have unplugged the DIMMs above a real minimum.
@@ -146,15 +146,7 @@ impl Actuator for Qemu {
                 }
                 _ => Ok(()),
             },
-            // A guest that has deflated its balloon since the decision needs that memory.
-            Method::Balloon if config.deflate_on_oom == Some(true) && !change.grows() => {
-                match read().await.get() {
-                    Some(has) if has.value() > change.from.value() => {
-                        Err(Outcome::Skipped(OutcomeCause::MovedMeanwhile(has)))
-                    }
-                    _ => Ok(()),
-                }
-            }
+
             Method::Dimm => match read().await {
                 Reading::Known {
                     value: Amount::Memory(has),
@@ -176,7 +168,7 @@ impl Actuator for Qemu {
             return None;
         }
         let before = self.memory_at_rest(change.vm).await;
-        if change.method == Method::Dimm && change.grows() {
+        if change.grows() {
             return guest::memory_before_growth(&self.layout, change, before).await;
         }
         // The guest's statistics also lag after a shrink by DIMMs.

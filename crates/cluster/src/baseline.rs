@@ -12,8 +12,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use vm_autoscale_model::{
-    Amount, Change, ConfiguredOptions, GuestKind, Method, Mib, Moment, Reason, SizeOption,
-    SizeValue,
+    Amount, Change, ConfiguredOptions, GuestKind, Method, Mib, Moment, SizeOption, SizeValue,
 };
 
 use super::edits::Edit;
@@ -271,9 +270,7 @@ impl Baseline {
         at: Moment,
         is: Option<&ConfiguredOptions>,
     ) {
-        // Reclaimed and returned memory is not in the configuration. A command that writes it there has its own intent.
-        let is_reclaimed = change.method.moves_balloon()
-            && matches!(change.reason, Reason::ReclaimedForNode { .. });
+        // A balloon and a higher limit are set without a command. One that writes them to the file has its own intent.
         let is_in_file = |to: Mib| {
             is.is_some_and(|is| match change.method {
                 Method::Balloon => is.balloon == Some(to) && is.shares == Some(0),
@@ -281,7 +278,7 @@ impl Baseline {
             })
         };
         if let (Method::Balloon | Method::Limit, Amount::Memory(to)) = (change.method, change.to)
-            && (is_reclaimed || change.grows() && to <= self.own.memory)
+            && (change.method.moves_balloon() || change.grows())
             && !is_in_file(to)
         {
             return;

@@ -145,7 +145,8 @@ pub fn steps(
         };
         warnings.extend(balloon.zip(floor).map(needed));
     } else {
-        if balloon != baseline.balloon {
+        // A pending `balloon` replaces this one at the next start, and until then the release sets the size in QEMU.
+        if balloon != baseline.balloon && !config.is_pending(SizeOption::Balloon.name()) {
             warnings.push(ReleaseWarning::BalloonLimited(memory));
         }
         step("balloon", mib(balloon), mib(config.balloon));
@@ -161,30 +162,6 @@ pub fn steps(
     }
     step("vcpus", text(vcpus), text(config.vcpus));
     (steps, warnings)
-}
-
-/// The steps that follow [`steps`] for a running guest which `has` taken memory from its configured balloon (deflate-on-oom), and
-/// now needs only `floor`. The driver refills the balloon only for a new target, and `qm` skips a value that is already set.
-pub fn refill_steps(
-    config: &VmConfig,
-    baseline: &ConfiguredOptions,
-    has: Option<Mib>,
-    floor: Option<Mib>,
-) -> Vec<SetCommand> {
-    let has_deflated = |size: &Mib| {
-        config.deflate_on_oom == Some(true)
-            && baseline.shares == Some(0)
-            && config.balloon == Some(*size)
-            && has > Some(*size)
-    };
-    // Proxmox VE refuses a balloon above the pending memory.
-    let fits =
-        |size: &Mib| floor.is_some_and(|floor| floor < *size) && *size <= config.next().memory;
-    let size = baseline.balloon.filter(has_deflated).filter(fits);
-    let targets = size.into_iter().flat_map(|size| [size.0 - 1, size.0]);
-    targets
-        .map(|size| SetCommand::for_option(SizeOption::Balloon, Some(size)))
-        .collect()
 }
 
 /// Whether restoring `baseline` can take memory from a running guest at once.
@@ -276,19 +253,6 @@ mod tests {
     }
 
     #[test]
-    fn a_guest_that_has_deflated_its_balloon_gets_a_new_target_unless_it_needs_the_memory() {
-        let config = VmConfig::parse(
-            "args: -global virtio-balloon-pci.deflate-on-oom=on\nmemory: 8192\nballoon: 4096\nshares: 0\n",
-        );
-        let own = config.configured_options();
-        let refill = |has, floor| refill_steps(&config, &own, Some(Mib(has)), Some(Mib(floor)));
-        let targets =
-            [4095, 4096].map(|size| SetCommand::for_option(SizeOption::Balloon, Some(size)));
-        assert_eq!(refill(6000, 1000), targets);
-        assert!(refill(6000, 5000).is_empty() && refill(4096, 1000).is_empty());
-    }
-
-    #[test]
     fn a_balloon_of_zero_is_restored_whatever_the_guest_needs() {
         let config = |balloon| format!("memory: 4096\nballoon: {balloon}\nshares: 0\n");
         let (steps, kept) = commands(&config(0), &config(3072), Some(Mib(2500)));
@@ -301,7 +265,7 @@ mod tests {
         let was = "memory: 4096\nballoon: 4096\nshares: 0\n";
         let is = "memory: 12288\nballoon: 2048\nshares: 0\n";
         let (steps, kept) = commands(was, is, Some(Mib(8000)));
-        assert!(steps.is_empty() && kept.contains("balloon is not restored"));
+        assert!(steps.is_empty() && kept.contains("is not reduced"));
     }
 
     #[test]
@@ -346,7 +310,7 @@ mod tests {
         let is = "memory: 4096\nballoon: 3072\nshares: 0\n";
         let (steps, kept) = commands(was, is, Some(Mib(2500)));
         assert_eq!(steps, Vec::<String>::new());
-        assert!(kept.contains("balloon is not restored to 1 GiB"));
+        assert!(kept.contains("is not reduced to 1 GiB"));
         assert!(kept.contains("`vm-autoscale release 101` again"), "{kept}");
         assert_eq!(
             commands(was, is, Some(Mib(900))).0,

@@ -27,7 +27,7 @@ use vm_autoscale_model::{GuestKind, Mib, VmId};
 use fit::Footprint;
 use placement::Placement;
 
-pub use fit::BALLOON_FREES;
+pub use crate::tuning::BALLOON_FREES;
 pub use offer::{least_size, offer_of_managed};
 
 /// The answers for all nodes of a cluster.

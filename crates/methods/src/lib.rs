@@ -146,7 +146,7 @@ fn balloon(vm: &VmView) -> MethodState {
         grow_at_most: None,
         shrink_at_most: Some(Amount::Memory(most_back)),
         no_grow: None,
-        no_shrink: pending_memory_below(vm, has),
+        no_shrink: None,
     }
 }
 

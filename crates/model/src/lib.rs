@@ -5,6 +5,7 @@
 //! know the commands of Proxmox VE, imports no other crate and has no I/O.
 
 mod amount;
+mod auto_ballooning;
 mod bound;
 mod capability;
 mod capability_cause;
@@ -67,6 +68,7 @@ mod user_settings;
 pub mod weekly;
 
 pub use amount::{Amount, Resource, memory_margin};
+pub use auto_ballooning::AutoBallooning;
 pub use bound::{AdminLimits, Bound, Percentage, RelativeLimits};
 pub use capability::{Capabilities, Capability, Setting, Start};
 pub use capability_cause::CapabilityCause;
@@ -98,7 +100,7 @@ pub use ledger::{
 };
 pub use limits::Limits;
 pub use memory_account::MemoryAccount;
-pub use memory_demand::{AutoBallooned, MakeRoomRequest, MemoryDemand, RunPhase};
+pub use memory_demand::{AutoBallooned, MakeRoomRequest, MemoryDemand, NextStart, RunPhase};
 pub use method::{Method, QEMU_THREADS};
 pub use method_state::{MethodState, Stops};
 pub use moment::{Moment, milliseconds};
@@ -121,7 +123,7 @@ pub use program::{Argv, ProgramAnswer, ProgramQuestion, command_line};
 pub use quantity::{Cores, Mib, Percent, QuantityError, Ratio};
 pub use reading::{LONGEST_GAP, Reading, Source};
 pub use reason::{Reason, RecentNeed};
-pub use reclaimed::{FileUpdate, LiveSize, Reclaimed};
+pub use reclaimed::{FileUpdate, LiveSize, MemoryTarget, Reclaimed, SetBy};
 pub use release_warning::{ReleaseWarning, Released};
 pub use resizing::{GuestReach, LeftOut, Reach, SizesSet};
 pub use scaling_range::{Gap, ScalingRange};

@@ -20,12 +20,42 @@ pub struct MemoryAccount {
     pub shrinking: BTreeMap<VmId, Mib>,
     /// The memory of the VMs that have only just stopped. It is a part of `free`, but they may be in a power cycle.
     pub just_stopped: Mib,
+    /// The memory above the reserve that the node has for its VMs.
+    pub capacity: Size,
+    /// For each VM that runs, starts with the node or has a ceiling: its configured size, or what it can take without asking if that is
+    /// more. All of them boot together after a reboot of the node.
+    pub peaks: BTreeMap<VmId, Mib>,
+    /// The sizes of the other VMs of the node, which are all stopped.
+    pub stopped: BTreeMap<VmId, Mib>,
 }
 
 impl MemoryAccount {
     /// The memory that the node lacks for `more`, if any.
     pub fn lacks(&self, more: Mib) -> Option<Mib> {
         missing(more, self.free)
+    }
+
+    /// The most that `vm` can take without asking, so that all other VMs still get their [`Self::peaks`]. A VM that `deflates` on OOM keeps
+    /// such memory for as long as it needs it, so it must also leave enough for each VM that an admin may start.
+    pub fn left_for(&self, vm: VmId, deflates: bool) -> Mib {
+        let stopped = self.stopped.iter().filter(|_| deflates);
+        let others = self
+            .peaks
+            .iter()
+            .chain(stopped)
+            .filter(|(other, _)| **other != vm);
+        (self.capacity - others.map(|(_, peak)| Size::from(*peak)).sum())
+            .max(Size::ZERO)
+            .to_mib()
+    }
+
+    /// Whether `vm`, of the configured `size`, can take more than the node has left for it. The capacity varies with the node's own use,
+    /// so a small excess does not count.
+    pub fn is_ceiling_too_high(&self, vm: VmId, size: Mib, deflates: bool) -> bool {
+        const TOLERANCE: Mib = Mib::gib(1);
+        self.peaks.get(&vm).is_some_and(|peak| {
+            *peak > size + TOLERANCE && *peak > self.left_for(vm, deflates) + TOLERANCE
+        })
     }
 
     /// The memory that the node lacks if the configured size of a container rises by `more`.

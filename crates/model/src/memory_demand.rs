@@ -18,6 +18,9 @@ pub struct MemoryDemand {
     /// The memory with which each running VM of this node that is not managed is counted.
     #[serde(skip)]
     pub sizes: BTreeMap<VmId, Mib>,
+    /// The VMs of this node, whether they run or not.
+    #[serde(skip)]
+    pub starts: BTreeMap<VmId, NextStart>,
     /// The sizes that commands are giving to running VMs, and that the readings may not show yet.
     #[serde(skip)]
     pub committed: BTreeMap<VmId, Mib>,
@@ -39,6 +42,40 @@ impl MemoryDemand {
     /// The time after its start in which a VM can have all its `memory`, whatever its `balloon`. Windows writes to all of
     /// it then.
     pub const BOOT: Duration = Duration::from_secs(60);
+
+    /// The fraction of its untouched memory that a booting VM fills at 400 MiB a second, while its balloon takes 200.
+    pub const FILLS_BEFORE_BALLOON: f64 = 2.0 / 3.0;
+}
+
+/// The memory of a VM from its next start on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NextStart {
+    /// The size with which it starts.
+    pub size: Mib,
+    /// The most that it can take without asking the agent, because of its ceiling.
+    pub unasked: Mib,
+    /// Whether it starts with the node, or has a ceiling above its size.
+    pub is_expected: bool,
+}
+
+impl NextStart {
+    /// The most that a VM with this `ceiling` can take without asking: a part of it while it boots, and all if it `deflates` on OOM.
+    pub fn unasked(ceiling: Mib, deflates: bool) -> Mib {
+        Mib::from_f64(ceiling.as_f64() * Self::fraction(deflates))
+    }
+
+    /// The highest ceiling with which a VM can take no more than `unasked`.
+    pub fn highest_ceiling(unasked: Mib, deflates: bool) -> Mib {
+        Mib::from_f64(unasked.as_f64() / Self::fraction(deflates))
+    }
+
+    fn fraction(deflates: bool) -> f64 {
+        if deflates {
+            1.0
+        } else {
+            MemoryDemand::FILLS_BEFORE_BALLOON
+        }
+    }
 }
 
 /// What the QEMU process of a VM means for the node's memory.

@@ -21,6 +21,15 @@ pub enum Reason {
         /// The present need.
         need: Amount,
     },
+    /// The need of memory rises so fast that the guest gets more in advance.
+    NeedRises {
+        /// The present need.
+        need: Amount,
+        /// Its rise in one second.
+        per_second: Amount,
+    },
+    /// The guest has not used the memory that it got in advance.
+    UnusedAfterRise,
     /// The guest uses its whole allocation, so its need is unknown and larger.
     Saturated {
         /// The usage.

@@ -1,14 +1,21 @@
-//! Reclaimed memory: the agent takes it from a running guest and returns it without `qm` or `pct`.
+//! The memory that the agent takes from a running guest and gives to it without `qm` or `pct`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 use crate::{Amount, Change, Method, Mib, Reason, VmId};
 
-/// The reclaimed memory of the node's guests at one tick.
+/// The balloons of the node's VMs and the memory limits of its containers at one tick.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Reclaimed {
     /// The guests below their configured size, each with the position of its balloon or memory limit at that size.
     pub configured: BTreeMap<VmId, Mib>,
+    /// The guests that can get more memory, and must therefore be read every second.
+    pub watched: BTreeSet<VmId>,
+    /// The target of each running guest.
+    pub targets: BTreeMap<VmId, MemoryTarget>,
     /// The values that the configuration files lack, and can get now.
     pub file_updates: Vec<(VmId, FileUpdate)>,
     /// The balloons that are about to take memory which the guest has come to need, each with the size that it keeps.
@@ -26,6 +33,36 @@ pub struct LiveSize {
     pub method: Method,
     /// The position of the method.
     pub size: Mib,
+    /// Whether the file is to get the size. It does not get reclaimed memory.
+    pub is_lasting: bool,
+}
+
+/// The target of a VM's balloon, or the memory limit of a container.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct MemoryTarget {
+    /// The size.
+    pub size: Mib,
+    /// Who has set it.
+    pub set_by: SetBy,
+    /// The reason of the agent's last change that led away from the configured size.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<Reason>,
+    /// Whether the guest's configuration file has yet to get the size.
+    pub awaits_file: bool,
+}
+
+/// Who has set a [`MemoryTarget`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum SetBy {
+    /// Proxmox VE, from the configuration file: at a start, or for an edit.
+    File,
+    /// The agent.
+    Agent,
+    /// pvestatd.
+    AutoBallooning,
+    /// Another program, or an agent whose state is lost.
+    Unknown,
 }
 
 /// A write to a configuration file that leaves the running guest its size.
@@ -40,19 +77,26 @@ pub enum FileUpdate {
 }
 
 impl Reclaimed {
-    /// The size that `change` sets without a command, if it reclaims memory for the node or returns reclaimed memory.
+    /// The size that `change` sets without a command: each move of a balloon, and each scale-up of a container's memory.
+    /// The shrink of a container is watched, and needs `pct`.
     pub fn live_size(&self, change: &Change) -> Option<LiveSize> {
         let (Method::Balloon | Method::Limit, Amount::Memory(size)) = (change.method, change.to)
         else {
             return None;
         };
         let Change { vm, method, .. } = *change;
-        let is_live = match change.grows() {
-            true => size <= *self.configured.get(&vm)?,
-            false => {
-                method.moves_balloon() && matches!(change.reason, Reason::ReclaimedForNode { .. })
-            }
+        let is_lasting = if change.grows() {
+            self.configured
+                .get(&vm)
+                .is_none_or(|configured| size > *configured)
+        } else {
+            !matches!(change.reason, Reason::ReclaimedForNode { .. })
         };
-        is_live.then_some(LiveSize { vm, method, size })
+        (change.grows() || method.moves_balloon()).then_some(LiveSize {
+            vm,
+            method,
+            size,
+            is_lasting,
+        })
     }
 }

@@ -36,6 +36,21 @@ pub struct Released {
 }
 
 impl Released {
+    /// The result for a guest that needed no change.
+    pub fn unchanged(vmid: VmId, kind: GuestKind) -> Self {
+        Self {
+            vmid,
+            kind,
+            commands: Vec::new(),
+            removed_tags: Vec::new(),
+            listed: false,
+            prepared: Vec::new(),
+            notes: Vec::new(),
+            undone: None,
+            attention: Vec::new(),
+        }
+    }
+
     /// The line that names the removed tags, if there are any.
     pub fn tags_line(&self) -> Option<String> {
         let tags = self.removed_tags.join(", ");

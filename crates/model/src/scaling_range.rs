@@ -58,6 +58,8 @@ pub enum Gap {
     FixedCores,
     /// The maximum is below the configured size.
     MaxBelowSize,
+    /// The VM can take more memory at a boot, or by `deflate-on-oom`, than the node has left.
+    CeilingTooHigh,
     /// The mode is not `auto`.
     NotAutomatic,
     /// The method is `off`.

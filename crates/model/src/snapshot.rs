@@ -387,13 +387,6 @@ pub struct Balloon {
     pub is_filled_at_boot: bool,
 }
 
-impl Balloon {
-    /// Whether pvestatd changes the balloon (auto-ballooning).
-    pub fn is_automatic(&self) -> bool {
-        self.configured.is_some_and(|size| size > Mib::ZERO) && self.shares != Some(0)
-    }
-}
-
 /// The memory need of a guest.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct MemoryNeed {

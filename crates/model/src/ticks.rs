@@ -20,7 +20,7 @@ pub const NORMAL_INTERVAL: Duration = Duration::from_millis(4500);
 /// The interval while a guest has little memory. Proxmox VE polls guests every 2 s (QemuServer.pm: vm_start_nolock), so
 /// after new statistics the next ones come 2 s later.
 pub const LOW_MEMORY_INTERVAL: Duration = Duration::from_millis(1900);
-/// The interval while a guest is paused, has had memory reclaimed, or has little memory and its last statistics were not new.
+/// The interval while a guest is paused, can get more memory, or has little memory and its last statistics were not new.
 pub const SHORT_INTERVAL: Duration = Duration::from_millis(900);
 
 /// Whether a program could use up the `available` memory of a guest between two ticks. The samples then include the guest.
@@ -80,11 +80,17 @@ impl Schedule {
     }
 
     /// Starts the changes of `plan` in their order: at most one for each guest, and none for a guest on which a command is
-    /// working. A change that needs no command always starts. The verdict of a postponed change gets the reason.
+    /// working. A change that needs no command always starts, unless it is a lasting shrink. The verdict of a postponed change gets the reason.
     pub fn begin_changes(&mut self, plan: &mut Plan, runner: &mut impl Runner) {
         (self.postponed, self.has_news) = (None, false);
         for change in plan.changes.clone() {
-            if let Some(live) = plan.reclaimed.live_size(&change) {
+            let is_busy = runner.is_reserved(change.vm) || runner.is_changing(change.vm);
+            let may_wait = |live: &LiveSize| live.is_lasting && !change.grows();
+            if let Some(live) = plan
+                .reclaimed
+                .live_size(&change)
+                .filter(|live| !(is_busy && may_wait(live)))
+            {
                 runner.set_live(&change, live);
                 continue;
             }

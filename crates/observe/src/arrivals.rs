@@ -42,7 +42,7 @@ impl Arrivals {
                 // The `balloon` of an auto-ballooned VM is only its minimum, also after an agent has set `shares: 0`.
                 let has_more = used
                     .is_some_and(|used| used.occupied(config) > config.memory_given() + Mib(512));
-                let size = match config.is_auto_ballooned() || has_more {
+                let size = match config.auto_ballooning().can_lower() || has_more {
                     true => config.memory,
                     false => config.memory_given(),
                 };

@@ -94,7 +94,7 @@ impl Readings {
                 .is_some_and(|has| has + Mib(1) < in_file);
             let is_taken_over =
                 balloon.shares == Some(0) && vm.configured_options.shares != Some(0);
-            if (is_reduced && !balloon.is_automatic() || is_taken_over)
+            if (is_reduced && !vm.memory.auto_ballooning().can_raise() || is_taken_over)
                 && !vm.set_by_agent.contains(&Method::Balloon)
             {
                 vm.set_by_agent.push(Method::Balloon);

@@ -201,11 +201,20 @@ pub struct VmReadings {
 
 /// The memory that the balloon leaves to a running VM, if that is less than its `config` says. No file shows reclaimed memory.
 pub async fn reduced_balloon(layout: &Layout, vm: VmId, config: &VmConfig) -> Option<Mib> {
+    moved_balloon(layout, vm, config)
+        .await
+        .filter(|has| *has < config.memory_given())
+}
+
+/// The same if it is less, or more without auto-ballooning, as after the release of a VM that needed more.
+pub async fn moved_balloon(layout: &Layout, vm: VmId, config: &VmConfig) -> Option<Mib> {
     if config.container.is_some() || !config.has_balloon() {
         return None;
     }
     let balloon = vm_autoscale_pve::qmp::query_balloon(&layout.qmp_socket(vm)).await;
-    Some(balloon.ok()??.actual).filter(|has| *has + Mib(1) < config.memory_given())
+    let size = config.memory_given();
+    Some(balloon.ok()??.actual)
+        .filter(|has| *has + Mib(1) < size || *has > size + Mib(1) && config.shares == Some(0))
 }
 
 impl VmReadings {
@@ -310,7 +319,8 @@ impl VmReadings {
             host_cpus: places.cpus().unwrap_or(1),
         };
         let can = capabilities(&config, running, wish);
-        let automatic = runs && config.is_auto_ballooned() && can.balloon.obstacle().is_none();
+        let automatic =
+            runs && config.auto_ballooning().can_lower() && can.balloon.obstacle().is_none();
         let system = GuestSystem::of(&config, self.deflates_on_oom);
         let has_device = runs && config.has_balloon() && config.pinned_because().is_none();
         let advice = advice(
@@ -425,6 +435,7 @@ pub fn start_nodes(layout: &Layout, fails_over: bool) -> Result<StartNodes, Stri
         .values()
         .map(|status| status.map(|status| status.memory_total));
     Ok(StartNodes {
+        ceiling: None,
         memory: memory.fold(here, Ord::min),
         here: StartNode { cpus, limits },
         others: others.into_iter().map(other).collect(),

@@ -31,7 +31,7 @@ pub use blocking_worker::BlockingWorker;
 pub use container::read_container;
 pub use inspect::{
     AUTO_BALLOONING, ContainerReadings, Inspection, VmReadings, inspect, inspect_as_configured,
-    reduced_balloon, start_nodes,
+    moved_balloon, reduced_balloon, start_nodes,
 };
 pub use observer::Observer;
 pub use once::snapshot_of_node;

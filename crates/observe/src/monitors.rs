@@ -39,8 +39,8 @@ pub(super) enum GuestState {
         /// Whether the last statistics were new.
         has_new_statistics: bool,
     },
-    /// The agent has reclaimed memory from the guest, which depends on it to get that back.
-    Reduced,
+    /// The guest depends on the agent for more memory.
+    CanGrow,
     /// The guest is paused or sleeps. It can be busy as soon as it resumes.
     Paused,
     /// Nothing is known of this QEMU process.
@@ -226,7 +226,7 @@ impl QueryState {
                 GuestState::Tight {
                     has_new_statistics: false,
                 }
-                | GuestState::Reduced
+                | GuestState::CanGrow
                 | GuestState::Paused,
             ) => SHORT_INTERVAL,
             (0, GuestState::Calm) => NORMAL_INTERVAL - self.early,
@@ -291,7 +291,7 @@ mod tests {
             1
         );
         assert_eq!(pause(0, GuestState::Paused), 1);
-        assert_eq!(pause(0, GuestState::Reduced), 1);
+        assert_eq!(pause(0, GuestState::CanGrow), 1);
         assert_eq!(pause(0, GuestState::Unknown), 0);
         let silent = [1, 2, 3, 4, 5, 6, 99].map(|n| {
             pause(

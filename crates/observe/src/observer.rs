@@ -136,10 +136,10 @@ impl Observer {
         self.has_container_under_pressure
     }
 
-    /// Reads the memory of the VMs for which `is_reduced` is true every second from now on, and has QEMU poll them as often.
-    pub fn watch_reduced(&mut self, is_reduced: impl Fn(VmId) -> bool) {
+    /// Reads the memory of the VMs for which `can_grow` is true every second from now on, and has QEMU poll them as often.
+    pub fn watch_closely(&mut self, can_grow: impl Fn(VmId) -> bool) {
         for (vm, watched) in &mut self.watched {
-            watched.is_reduced = is_reduced(*vm);
+            watched.can_grow = can_grow(*vm);
         }
     }
 
@@ -148,12 +148,12 @@ impl Observer {
         self.listed.get(&vm)?.config.as_ref().ok()
     }
 
-    /// Reads the memory of guests that have little of it, or have given up some. Returns their needs.
+    /// Reads the memory of guests that have little of it, or can get more. Returns their needs.
     pub async fn tight_memory(&mut self) -> Vec<MemoryNeed> {
         let tight = self
             .watched
             .iter_mut()
-            .filter(|(_, vm)| vm.is_reduced || vm.is_tight());
+            .filter(|(_, vm)| vm.can_grow || vm.is_tight());
         let questions = tight.filter_map(|(vm, watched)| {
             let (pid, vcpus) = (watched.pid()?, !watched.names_vcpus());
             Some(watched.question(*vm, pid, vcpus))
@@ -167,7 +167,7 @@ impl Observer {
         let tight = self
             .watched
             .values()
-            .filter(|vm| vm.is_reduced || vm.is_tight());
+            .filter(|vm| vm.can_grow || vm.is_tight());
         tight.filter_map(|vm| vm.memory_need(point)).collect()
     }
 

@@ -27,7 +27,9 @@ pub fn snapshot_of_node(layout: &Layout, node: &NodeName) -> Result<Snapshot, St
         (*vm, reading)
     });
     let arrivals = Arrivals::default().read(layout, node, &listed);
-    let (all, demand) = other_guests::sum(&guests.collect(), arrivals, listing.ballooning_target);
+    let (all, mut demand) =
+        other_guests::sum(&guests.collect(), arrivals, listing.ballooning_target);
+    demand.starts = other_guests::starts(&listed, node);
     // The node is read last, so memory that a guest touches between the readings counts twice, and is never missed.
     let all = Reading::known(all, now, Source::ConfigFile);
     let readings = Readings {

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    AutoBallooned, Cores, GuestKind, MemoryDemand, Mib, Percent, RunPhase, Unselected, VmId,
+    AutoBallooned, Cores, GuestKind, MemoryDemand, Mib, NextStart, NodeName, Percent, RunPhase,
+    Unselected, VmId,
 };
 use vm_autoscale_pve::cgroup::{Cgroup, MemoryUse};
 use vm_autoscale_pve::container::ContainerRunState;
@@ -111,7 +112,7 @@ impl OtherReading {
     /// Adds what the start and the auto-ballooning of a running VM mean for the node.
     fn add_memory(&mut self, config: &VmConfig, group: &Cgroup, phase: RunPhase, uptime: Duration) {
         let may_start = phase == RunPhase::Starting;
-        let is_auto_ballooned = config.is_auto_ballooned() && !config.is_pinned();
+        let is_auto_ballooned = config.auto_ballooning().can_lower() && !config.is_pinned();
         if !may_start && !is_auto_ballooned {
             return;
         }
@@ -159,6 +160,16 @@ pub(super) fn sum(
     }
     demand.auto_ballooned = Some(sum);
     (all, demand)
+}
+
+/// [`MemoryDemand::starts`] of the `listed` guests on `node`.
+pub(super) fn starts(
+    listed: &BTreeMap<VmId, GuestEntry>,
+    node: &NodeName,
+) -> BTreeMap<VmId, NextStart> {
+    let here = listed.iter().filter(|(_, guest)| guest.owner == *node);
+    here.filter_map(|(vm, guest)| Some((*vm, guest.last_config()?.next_start()?)))
+        .collect()
 }
 
 /// Whether QEMU confirms that the guest has executed. Blocks. The query has its own thread, since the caller's can belong to

@@ -53,8 +53,8 @@ pub(super) struct VmTracker {
     stamp_time: Option<(Moment, Option<Moment>)>,
     /// Whether the last query returned new statistics.
     has_new_statistics: bool,
-    /// Whether the guest is below its configured size.
-    pub(super) is_reduced: bool,
+    /// Whether the agent would give the guest more memory for a rise.
+    pub(super) can_grow: bool,
     /// Whether the guest has just started and has not reported yet. On a full node, its first report gives it a target.
     boots: bool,
     /// Whether QEMU polls the guest every second, and whether it does after the last question.
@@ -110,8 +110,8 @@ impl VmTracker {
             _ => None,
         };
         // The interval of Proxmox VE is 2 s (QemuServer.pm: vm_start_nolock).
-        let seconds = if self.is_reduced { 1 } else { 2 };
-        self.polls_every_second.1 = self.is_reduced;
+        let seconds = if self.can_grow { 1 } else { 2 };
+        self.polls_every_second.1 = self.can_grow;
         Question {
             vm,
             guest_state: self.guest_state(pid),
@@ -119,7 +119,7 @@ impl VmTracker {
                 vcpus,
                 disk_reads: self.cache_misses.is_due,
                 memory,
-                statistics_every: (self.polls_every_second.0 != self.is_reduced).then_some(seconds),
+                statistics_every: (self.polls_every_second.0 != self.can_grow).then_some(seconds),
             },
         }
     }
@@ -134,7 +134,7 @@ impl VmTracker {
     fn guest_state(&self, pid: u32) -> GuestState {
         match &self.answers {
             Some((_, Ok(_))) if self.pid == Some(pid) => match self.is_tight() {
-                _ if self.is_reduced || self.boots => GuestState::Reduced,
+                _ if self.can_grow || self.boots => GuestState::CanGrow,
                 true => GuestState::Tight {
                     has_new_statistics: self.has_new_statistics,
                 },

@@ -3,7 +3,7 @@
 use vm_autoscale_cluster::SharedFiles;
 use vm_autoscale_model::{
     Actor, ConfiguredOptions, CpuMethod, Gap, GrowthRange, GuestAgentUse, GuestKind, GuestReach,
-    Limits, MemoryMethod, Mode, Resource, Selection, UserLimits, VmSettings,
+    Limits, MemoryMethod, Method, Mode, Resource, Selection, UserLimits, VmSettings,
 };
 use vm_autoscale_observe::Inspection;
 use vm_autoscale_pve::Hotplug;
@@ -11,7 +11,7 @@ use vm_autoscale_pve::advice::resize::size_of;
 use vm_autoscale_pve::guest_agent::has_guest_agent;
 
 use crate::automatic::{self, Ranges};
-use crate::{Inputs, PrepareOrder, Refusal, reach};
+use crate::{Inputs, PrepareOrder, Refusal, ceiling, reach};
 
 /// The advice for one set of limits.
 #[derive(Debug, Clone)]
@@ -65,6 +65,7 @@ impl Assessment {
             inputs,
             settings: configured,
             base,
+            deflates: order.deflate_on_oom || guest.config.next().deflate_on_oom == Some(true),
             next: ConfiguredOptions {
                 before_prepare: base.before_prepare,
                 ..next
@@ -89,6 +90,7 @@ impl Assessment {
                 && (own.guest_agent == GuestAgentUse::Online || guest.is_prepared_to_online(files)),
             shrinks_always: Resource::ALL.into_iter().filter(shrinks_always).collect(),
             automatic: gaps,
+            is_ceiling_too_high: ceiling::is_too_high(inputs, &adviser.next)?,
         };
         Ok(Self {
             reach: facts.reach(),
@@ -112,6 +114,8 @@ struct Adviser<'a, F> {
     base: ConfiguredOptions,
     /// The configured options at the next start.
     next: ConfiguredOptions,
+    /// Whether the VM has `deflate-on-oom` then, or is to get it.
+    deflates: bool,
 }
 
 impl<F: SharedFiles> Adviser<'_, F> {
@@ -148,10 +152,16 @@ impl<F: SharedFiles> Adviser<'_, F> {
         if is_left_out(Resource::Memory) {
             wanted.memory.method = MemoryMethod::Off;
         }
-        let found =
-            self.inputs
-                .vm()?
-                .inspection(guest.vm, config, &wanted, &guest.configured, places);
+        let readings = self.inputs.vm()?;
+        let maximum = Limits::widest(&wanted, &self.next).memory_max;
+        let raises_ceiling = wanted.uses(Method::Balloon, &self.next)
+            && maximum > self.next.memory
+            && !config.is_windows();
+        let mut places = places.clone();
+        if raises_ceiling {
+            places.ceiling = ceiling::limit(self.inputs, &self.next, maximum, self.deflates)?;
+        }
+        let found = readings.inspection(guest.vm, config, &wanted, &guest.configured, &places);
         let ranges = automatic::ranges(&wanted, &self.next, &found.advice);
         Ok(Advised { own, found, ranges })
     }

@@ -10,6 +10,7 @@
 
 mod assessment;
 mod automatic;
+mod ceiling;
 mod held_memory;
 mod inputs;
 mod prepare;
@@ -39,6 +40,11 @@ pub trait GuestCommand: Clone {
     /// # Errors
     /// The command ends here, unless it only needs a further reading.
     fn plan(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal>;
+
+    /// Whether the next plan can commit memory. Otherwise the account of the last decision is new enough for it.
+    fn commits_memory(&self) -> bool {
+        true
+    }
 
     /// Adds the `result` of a step to the answer.
     fn note(&mut self, _result: StepResult) {}

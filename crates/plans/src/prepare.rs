@@ -13,7 +13,9 @@ use vm_autoscale_pve::{Advice, Hotplug, VmConfig, read_notes, set_command};
 
 use crate::repair::repair_steps;
 use crate::rightsize::IF_A_VM_RESTARTS;
-use crate::{FileEdit, GuestCommand, Inputs, Plan, RecordChange, Refusal, Step, StepResult};
+use crate::{
+    FileEdit, GuestCommand, Inputs, Plan, RecordChange, Refusal, Step, StepResult, ceiling,
+};
 
 /// What the caller asks of `prepare`.
 #[derive(Debug, Clone, Copy)]
@@ -62,6 +64,10 @@ pub struct Prepare {
 }
 
 impl GuestCommand for Prepare {
+    fn commits_memory(&self) -> bool {
+        !matches!(self.phase, Phase::Show | Phase::ReadBack)
+    }
+
     fn plan(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
         let guest = inputs.guest;
         if self.phase != Phase::ReadBack
@@ -180,7 +186,9 @@ fn advise(
     }
     let mut advice = found.advice;
     let mut next = advice.applied_to(&config.next_as_configured(&guest.configured));
-    let deflate_on_oom = offer_deflation(&mut next, &mut advice, order.deflate_on_oom);
+    let is_too_high = order.deflate_on_oom
+        && ceiling::limit(inputs, &next.configured_options(), next.memory, true)?.is_some();
+    let deflate_on_oom = offer_deflation(&mut next, &mut advice, order.deflate_on_oom, is_too_high);
 
     // A size that the agent has set stays as it is: only the baseline gets the new value, and `qm` does not.
     let all = advice.settings();
@@ -253,8 +261,7 @@ fn live_balloon<F>(inputs: &Inputs<'_, F>, prepared: &Prepared) -> Result<Option
     let set = prepared.set.iter().find(|set| set.option == "balloon");
     let size = set.and_then(|set| set.value.parse().ok()).map(Mib);
     let is_agents = config.shares == Some(0) && config.balloon != configured.balloon;
-    let ends_auto_ballooning =
-        configured.shares != Some(0) && configured.balloon_minimum().is_some();
+    let ends_auto_ballooning = configured.auto_ballooning().can_lower();
     let size = size.map(|size| size.min(config.memory));
     let size =
         size.filter(|size| (is_agents || ends_auto_ballooning) && *size != config.memory_given());
@@ -384,9 +391,16 @@ fn cpu_notes(vm: VmId, own: &VmSettings, prepared: &VmConfig) -> Vec<String> {
     }
 }
 
-/// Adds `deflate-on-oom` to the configuration `next` if it `is_wanted`, or the reason against it to `advice`.
-fn offer_deflation(next: &mut VmConfig, advice: &mut Advice, is_wanted: bool) -> DeflateOnOom {
-    match deflation::obstacle(next) {
+/// Adds `deflate-on-oom` to the configuration `next` if it `is_wanted`, or the reason against it to `advice`. The
+/// ceiling `is_too_high` if the node cannot hold all of it.
+fn offer_deflation(
+    next: &mut VmConfig,
+    advice: &mut Advice,
+    is_wanted: bool,
+    is_too_high: bool,
+) -> DeflateOnOom {
+    let lacks_memory = is_too_high.then(|| format!("the VM could then take its whole ceiling of {}, which the node does not have beside its other guests; undo the preparation, and prepare it again with --deflate-on-oom for a lower ceiling", next.memory));
+    match deflation::obstacle(next).or(lacks_memory) {
         _ if next.deflate_on_oom == Some(true) => DeflateOnOom::Present,
         _ if matches!(advice.start, Start::Refused | Start::Unknown) => DeflateOnOom::Unavailable,
         Some(why) => {

@@ -27,6 +27,8 @@ pub(super) struct Guest<'a> {
     pub(super) shrinks_always: Vec<Resource>,
     /// What `prepare: true` does about the resources that lack options.
     pub(super) automatic: Vec<(Resource, Gap)>,
+    /// See [`crate::ceiling::is_too_high`].
+    pub(super) is_ceiling_too_high: bool,
 }
 
 /// The most of `resource` in `growth`.
@@ -228,7 +230,12 @@ impl Guest<'_> {
             Resource::Memory => self.own.relative.memory_max.is_some(),
         };
         range.needs_attention = match range.gap {
-            Some(Gap::PowerCycle { .. } | Gap::PreparationReverted | Gap::MaxBelowSize) => true,
+            Some(
+                Gap::PowerCycle { .. }
+                | Gap::PreparationReverted
+                | Gap::MaxBelowSize
+                | Gap::CeilingTooHigh,
+            ) => true,
             Some(Gap::NotPrepared { .. } | Gap::PreparationDue) => lacks,
             Some(Gap::FixedCores) => lacks && self.has_own_limits,
             // A percentage in a profile asks only for what each guest can do.
@@ -244,6 +251,9 @@ impl Guest<'_> {
     fn gap(&self, range: &ScalingRange) -> Option<Gap> {
         let resource = range.resource;
         let advice = &self.found.advice;
+        if resource == Resource::Memory && self.is_ceiling_too_high {
+            return Some(Gap::CeilingTooHigh);
+        }
         if self.is_off(resource) {
             return Some(Gap::MethodOff);
         }

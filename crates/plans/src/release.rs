@@ -4,15 +4,15 @@
 //! go last, because a retry needs them.
 
 use vm_autoscale_cluster::restore::{
-    SetCommand, container_steps, memory_step, refill_steps, steps, steps_of_stopped, takes_memory,
+    SetCommand, container_steps, memory_step, steps, steps_of_stopped, takes_memory,
 };
 use vm_autoscale_cluster::{
     OwnedConfig, SharedFiles, VmFacts, restore_command_from_notes, unknown_line,
 };
 use vm_autoscale_decide::least_memory;
 use vm_autoscale_model::{
-    Actor, ConfiguredOptions, GuestKind, Mib, OutcomeCause, Power, ReleaseWarning, Released,
-    Settings, SizeOption, VmId, memory_margin,
+    Actor, AutoBallooning, ConfiguredOptions, GuestKind, Method, Mib, OutcomeCause, Power,
+    ReleaseWarning, Released, Selection, Settings, SizeOption, VmId, memory_margin,
 };
 use vm_autoscale_observe::VmReadings;
 use vm_autoscale_pve::VmConfig;
@@ -185,8 +185,9 @@ impl Release {
             (Some(_), true) => steps(vm, config, configured, least),
             (Some(_), false) => steps_of_stopped(vm, config, configured),
         };
-        // A guest can deflate its balloon although the agent has never changed it.
-        commands.extend(refill_steps(config, configured, readings.balloon(), least));
+        let stays_grown = warnings
+            .iter()
+            .any(|warning| matches!(warning, ReleaseWarning::BalloonNeeded { .. }));
         let options = commands.iter().flat_map(SetCommand::options);
         let options = Vec::from_iter(options.map(str::to_owned));
 
@@ -198,12 +199,35 @@ impl Release {
 
         self.released.warn(warnings);
         let mut plan = Plan::of([Step::Restore(commands)]);
-        // No file shows reclaimed memory. A guest that reboots has all its memory, but its balloon still has the old target.
-        if let Some((size, has)) = released_size(guest).zip(readings.balloon()) {
+        // A VM that needs its memory keeps it until its next power cycle, which must end that.
+        if stays_grown && !config.is_pending(SizeOption::Balloon.name()) {
+            let restore = Box::new(Step::Edit(FileEdit::RestoreBalloon));
+            plan.steps.push(Step::Optional(
+                restore,
+                "the VM also starts with its present memory",
+            ));
+        }
+        // The file need not show the size: memory can be reclaimed, the guest can have deflated its balloon, and a lock delays the update
+        // after a scale-up. A guest that reboots has all its memory, but its balloon still has the old target.
+        if let Some((size, has)) = released_size(guest)
+            .zip(readings.balloon())
+            .filter(|_| !stays_grown)
+        {
+            let has_more = has > size + Mib(1)
+                && configured.shares == Some(0)
+                && config.memory == configured.memory;
+            let needs = least.filter(|least| has_more && *least > size);
+            self.released
+                .warn(needs.map(|needs| ReleaseWarning::BalloonNeeded {
+                    vm,
+                    configured: size,
+                    needs,
+                }));
             // Each step acts only on its side of `size`, and a moving balloon can pass that size in between.
             let passes = self.has_lower_target && has > size;
+            let lowers = passes || has_more && least.is_some() && needs.is_none();
             plan.steps
-                .extend(passes.then_some(Step::LowerBalloon(size)));
+                .extend(lowers.then_some(Step::LowerBalloon(size)));
             plan.steps
                 .extend((passes || has <= size).then_some(Step::RaiseBalloon(size)));
         }
@@ -223,9 +247,13 @@ impl Release {
         inputs: &Inputs<'_, impl SharedFiles>,
     ) -> Result<Plan, Refusal> {
         let guest = inputs.guest;
-        let Some(baseline) = &guest.baseline else {
+        let is_managed = matches!(
+            inputs.settings.selection(&inputs.candidate()?),
+            Selection::Managed(_)
+        );
+        if guest.baseline.is_none() && !is_managed {
             return Ok(Plan::default());
-        };
+        }
         let readings = inputs.container()?;
         if takes_memory(&guest.config, &guest.configured)
             && let Power::Unknown(why) = &readings.power
@@ -233,8 +261,20 @@ impl Release {
             return Err(why.clone().into());
         }
         let least = readings.need.clone()?.map(least_memory);
-        // The kernel's limit counts only if the agent has changed the memory.
-        let limit = (readings.limit.clone()?).filter(|_| baseline.was_set(SizeOption::Memory));
+        // The kernel's limit counts only if the agent has changed the memory, or can have raised it before the file followed.
+        let was_set = guest
+            .baseline
+            .as_ref()
+            .is_some_and(|baseline| baseline.was_set(SizeOption::Memory));
+        let can_raise = readings
+            .can
+            .container
+            .get(&Method::Limit)
+            .is_some_and(|can| can.obstacle().is_none());
+        let limit = readings
+            .limit
+            .clone()?
+            .filter(|limit| was_set || can_raise && *limit > guest.config.memory);
         let (commands, warnings) =
             container_steps(guest.vm, &guest.config, &guest.configured, least, limit);
         self.released.warn(warnings);
@@ -321,7 +361,7 @@ pub fn released_size(guest: &OwnedConfig) -> Option<Mib> {
 fn has_lower_target<F>(inputs: &Inputs<'_, F>, size: Mib) -> Result<bool, Refusal> {
     let (vm, config) = (inputs.guest.vm, &inputs.guest.config);
     // In these cases, `qm set` or pvestatd replaces the target.
-    if config.memory_given() != size || config.is_auto_ballooned() {
+    if config.memory_given() != size || config.auto_ballooning().can_lower() {
         return Ok(false);
     }
     let readings = inputs.vm()?;
@@ -381,8 +421,7 @@ fn kept_dimms(guest: &OwnedConfig) -> Option<ReleaseWarning> {
 /// The warning about a running VM that had no auto-ballooning, and gets it because it keeps more memory.
 fn auto_ballooning(guest: &OwnedConfig) -> Option<ReleaseWarning> {
     let (config, configured) = (&guest.config, &guest.configured);
-    let was_all_memory =
-        configured.balloon == Some(configured.memory) && configured.shares != Some(0);
+    let was_all_memory = configured.auto_ballooning() == AutoBallooning::OnlyRaises;
     // The release does not restore an option that has a pending value.
     let is_restored =
         config.balloon == configured.balloon || !config.is_pending(SizeOption::Balloon.name());

@@ -14,7 +14,7 @@ pub(crate) fn repair_steps(inputs: &Inputs<'_, impl SharedFiles>) -> Result<Vec<
     let mut steps = vec![Step::Repair { doubts_dimms }];
     let found = guest.next_start(inputs.files, doubts_dimms);
     if found.is_ok_and(|found| found.repairs.contains(&Repair::Shares))
-        && guest.config.is_auto_ballooned()
+        && guest.config.auto_ballooning().can_lower()
         && let Ok(readings) = inputs.vm_or_error()?
     {
         let size = guest.config.memory_given();

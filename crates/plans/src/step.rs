@@ -115,6 +115,8 @@ pub enum FileEdit {
     SetAtNextStart(Vec<Setting>),
     /// Write the values from before `prepare`.
     UndoPreparation,
+    /// See [`OwnedConfig::restore_balloon`].
+    RestoreBalloon,
     /// Write a new size.
     Resize(Box<ResizePlan>),
     /// See [`OwnedConfig::remove_spent_line`].
@@ -145,6 +147,7 @@ impl FileEdit {
                 return Err(Denied::State(OutcomeCause::Outdated));
             }
             Self::Resize(plan) => present.resize(files, plan, runs)?,
+            Self::RestoreBalloon => present.restore_balloon(files, present.at)?,
             Self::RemoveSpentLine => present.remove_spent_line(files)?,
         }
         Ok(result)

@@ -135,6 +135,7 @@ impl Node {
             settings: &self.settings,
             datacenter: Ok(Datacenter::default()),
             places: Ok(StartNodes {
+                ceiling: None,
                 here,
                 others: Vec::new(),
                 memory: Some(Mib::gib(64)),
@@ -248,7 +249,7 @@ fn a_release_counts_a_balloon_with_its_target_and_stops_it_at_the_configured_siz
         }))
     };
     assert_eq!(targets(node(0.0, 1024)), [Mib(1536); 2]);
-    assert_eq!(targets(node(-100.0, 1536)), []);
+    assert_eq!(targets(node(-100.0, 1536)), [Mib(1536)]);
     assert_eq!(
         node(-100.0, 1024).release(false),
         Err(Refusal::LacksMemory(Mib(100)))

@@ -32,6 +32,8 @@ pub struct StartNodes {
     pub others: Vec<(String, StartNode)>,
     /// The memory of the smallest of these nodes; `None` if it is unknown for any.
     pub memory: Option<Mib>,
+    /// The highest ceiling that this node can hold beside its other VMs; `None` if that was not checked.
+    pub ceiling: Option<Mib>,
 }
 
 impl StartNodes {
@@ -45,6 +47,7 @@ impl StartNodes {
             here,
             others: Vec::new(),
             memory: None,
+            ceiling: None,
         }
     }
 

@@ -151,6 +151,8 @@ pub struct VmConfig {
     pub lock: Option<String>,
     /// Whether the VM is a template.
     pub template: bool,
+    /// `onboot`: whether the VM starts with its node.
+    pub starts_with_node: bool,
     /// The UUID of the firmware (`smbios1: uuid=…`), in lower case. Proxmox VE gives each new VM its own UUID, which
     /// stays the same when the VM moves (qemu-server: API2/Qemu.pm: create_vm, clone_vm).
     pub uuid: Option<String>,
@@ -214,6 +216,7 @@ impl Default for VmConfig {
             tags_as_written: Vec::new(),
             lock: None,
             template: false,
+            starts_with_node: false,
             uuid: None,
             uid: None,
             generation: None,
@@ -341,6 +344,7 @@ impl VmConfig {
             "vmgenid" => self.generation = value::well_formed_uuid(text),
             "meta" => (self.created, self.uid) = (value::created(text), value::uid(text)),
             "template" => self.template = value::boolean(text)?,
+            "onboot" => self.starts_with_node = value::boolean(text).is_ok_and(|onboot| onboot),
             _ if numbered(key, "numa") => {
                 (self.numa_nodes).insert(key.to_owned(), value::numa_memory(text));
                 self.bound_to.extend(value::bound_nodes(text));

@@ -18,9 +18,9 @@ use vm_autoscale_host::ReadError;
 use vm_autoscale_host::file::read_own;
 use vm_autoscale_model::{
     Actor, Allow, Amount, Capabilities, ChangeResult, Cores, Figures, Format, GuestKind, Hint,
-    KnownPeak, MemoryCapacity, Method, Mib, Moment, NodeName, OpenWindow, Outlook, Pause, Plan,
-    Problem, Reading, Reason, Reclaimed, Resource, ScalingRange, Snapshot, Stored, UserLimits,
-    Verdict, VmId, VmName,
+    KnownPeak, MemoryCapacity, MemoryTarget, Method, Mib, Moment, NodeName, OpenWindow, Outlook,
+    Pause, Plan, Problem, Reading, Reason, Reclaimed, Resource, ScalingRange, Snapshot, Stored,
+    UserLimits, Verdict, VmId, VmName,
 };
 
 pub use recommendation::Recommendation;
@@ -189,6 +189,9 @@ pub struct VmState {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "owners_memory")]
     pub configured_memory: Option<Mib>,
+    /// The target of the balloon or the memory limit, who has set it, and why.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_target: Option<MemoryTarget>,
     /// The open windows of the schedule.
     #[serde(default)]
     pub windows: Vec<OpenWindow>,
@@ -291,8 +294,8 @@ impl VmState {
                 sizes: Arc::default(),
                 ..view.can.clone()
             },
-            auto_ballooning: view.memory.balloon.is_automatic()
-                && view.memory.balloon.configured < Some(view.memory.configured),
+            auto_ballooning: view.memory.auto_ballooning().can_lower(),
+            memory_target: reclaimed.targets.get(&vm).cloned(),
             configured_memory: (reclaimed.configured.get(&vm))
                 .map(|size| view.memory.usable(*size)),
             windows: cpu.windows.clone(),

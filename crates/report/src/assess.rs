@@ -135,10 +135,12 @@ impl Assessor {
         }
 
         // The balloon that pvestatd moves is no size that the admin chose.
-        let has = reading.memory.map(|now| match config.is_auto_ballooned() {
-            true => config.memory,
-            false => now,
-        });
+        let has = reading
+            .memory
+            .map(|now| match config.auto_ballooning().can_lower() {
+                true => config.memory,
+                false => now,
+            });
         let now = reading.memory_need.as_ref().ok().copied();
         // Earlier releases stored samples with page cache for a managed guest without statistics. A recent sample shows
         // that the guest has statistics, and that only this reading failed.

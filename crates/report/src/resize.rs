@@ -129,6 +129,7 @@ impl Resize<'_> {
         let mut here = self.node.for_start_of(self.id);
         here.cpus = here.cpus.or(self.node.cpus);
         StartNodes {
+            ceiling: None,
             here,
             others: Vec::new(),
             memory: self.node.memory,

@@ -2,7 +2,8 @@
 
 use crate::cli::words::number;
 use vm_autoscale_model::{
-    Amount, ChangeResult, ConfiguredOptions, Event, EventKind, Method, Mib, Reason, Resource,
+    Amount, ChangeResult, ConfiguredOptions, Event, EventKind, Method, Mib, Outcome, Reason,
+    Resource,
 };
 use vm_autoscale_record::{ResourceState, VmState};
 
@@ -49,7 +50,13 @@ fn sentence(
     let difference = state
         .resource
         .amount((has.value() - configured.value()).abs());
-    let cause = cause(state, has, configured, events);
+    let cause = match state.resource {
+        Resource::Cpu => cause_of_cpu(state, has, configured, events),
+        Resource::Memory => vm
+            .memory_target
+            .as_ref()
+            .and_then(|target| target.reason.as_ref()),
+    };
     if has.value() > configured.value() {
         let why =
             cause.map(|reason| format!("; the agent has added {difference}{}", because(reason)));
@@ -68,6 +75,17 @@ fn sentence(
         (Resource::Memory, Some(reason)) => {
             format!("; the agent has reclaimed {difference}{}", because(reason))
         }
+        (Resource::Memory, None)
+            if matches!(
+                state.reason,
+                Reason::Reclaimable { .. } | Reason::ReclaimedForNode { .. }
+            ) =>
+        {
+            format!(
+                "; the agent has reclaimed {difference}{}",
+                because(&state.reason)
+            )
+        }
         (Resource::Cpu, Some(reason)) => {
             format!("; the agent has removed {difference}{}", because(reason))
         }
@@ -83,7 +101,7 @@ fn sentence(
 }
 
 /// The reason of the last change that led away from the configured size, unless a later change has led back to it.
-fn cause<'a>(
+fn cause_of_cpu<'a>(
     state: &'a ResourceState,
     has: Amount,
     configured: Amount,
@@ -95,7 +113,7 @@ fn cause<'a>(
     });
     let took_effect = |done: &&ChangeResult| {
         done.change.method.resource() == state.resource
-            && matches!(done.outcome.word(), "applied" | "partial")
+            && matches!(done.outcome, Outcome::Applied | Outcome::Partial(_))
     };
     let direction = |from: Amount, to: Amount| to.value().total_cmp(&from.value());
     let away = direction(configured, has);
@@ -125,7 +143,9 @@ fn because(reason: &Reason) -> &'static str {
                 Amount::Cpu(_) => " because the node was low on CPU",
             }
         }
-        Reason::CalmedDown { .. } | Reason::BelowThreshold { .. } => " because usage was low",
+        Reason::CalmedDown { .. } | Reason::BelowThreshold { .. } | Reason::UnusedAfterRise => {
+            " because usage was low"
+        }
         Reason::NeedsMore { .. }
         | Reason::Saturated { .. }
         | Reason::Throttled { .. }
@@ -134,6 +154,7 @@ fn because(reason: &Reason) -> &'static str {
         Reason::UnderMemoryPressure { .. } | Reason::ProgramKilled { .. } => {
             " because the guest was under memory pressure"
         }
+        Reason::NeedRises { .. } => " because its need was rising",
         Reason::CacheTooSmall { .. } => " because the guest's page cache was too small",
         Reason::PeakAhead { .. } => " for a daily peak",
         Reason::Hinted { .. } => " because of a hint",

@@ -5,7 +5,7 @@ use crate::commands::run::{problem, run_command, with_inputs};
 use vm_autoscale_api::Released;
 use vm_autoscale_cluster::{restore_command_from_notes, unknown_line};
 use vm_autoscale_model::{GuestKind, ReleaseWarning, VmId};
-use vm_autoscale_observe::reduced_balloon;
+use vm_autoscale_observe::moved_balloon;
 use vm_autoscale_plans::{Refusal, Release, is_listed};
 
 /// A finished release.
@@ -28,9 +28,7 @@ pub(crate) async fn nothing_to_release(
     let opted_in = |tag: &String| context.settings.profile_of_tag(tag).is_some();
     if context.executor.facts(vm).await?.is_some()
         || config.tags.iter().any(opted_in)
-        || reduced_balloon(&context.layout, vm, &config)
-            .await
-            .is_some()
+        || moved_balloon(&context.layout, vm, &config).await.is_some()
     {
         return Ok(None);
     }

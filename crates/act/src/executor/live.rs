@@ -1,4 +1,4 @@
-//! Reclaims and returns memory without `qm` or `pct`, and updates the configuration where it must follow.
+//! Moves balloons and raises the memory limits of containers without `qm` or `pct`, and updates the configuration where it must follow.
 //!
 //! Such a change needs no lock, no quorum and no file. Proxmox VE does the same: pvestatd sets balloons through QMP during a
 //! backup (AutoBalloon.pm: compute_alg1), and `pct set --memory` writes only the control group (LXC/Config.pm:
@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{Executor, ExecutorUpdate, read_until_target};
 use crate::actuator::Actuator;
 use crate::blocking::blocking;
+use crate::floors::NewestTarget;
 use crate::guest::{GuestReaction, POLL_INTERVAL};
 use crate::guest_lock::{LOCK_TIMEOUT, lock_guest};
 use crate::judge::{CommandResult, judge};
@@ -43,11 +44,20 @@ impl Executor {
         reports: mpsc::UnboundedSender<ExecutorUpdate>,
     ) {
         let started = Instant::now();
-        let (outcome, now) = match change.method.guest() {
-            GuestKind::Qemu => self.set_live_with(&self.qemu, &change, live).await,
-            GuestKind::Lxc => self.set_live_with(&self.lxc, &change, live).await,
+        let set = async {
+            match change.method.guest() {
+                GuestKind::Qemu => self.set_live_with(&self.qemu, &change, live).await,
+                GuestKind::Lxc => self.set_live_with(&self.lxc, &change, live).await,
+            }
         };
-        let report = if change.grows() {
+        // The shared data take the change only if the guest has a baseline. Under a lock, the update of the file stores that.
+        let store_baseline = async {
+            if live.is_lasting {
+                let _ = self.prepare(&change, &reports).await;
+            }
+        };
+        let ((outcome, now), ()) = tokio::join!(Box::pin(set), store_baseline);
+        let report = if change.grows() && !live.is_lasting {
             ExecutorUpdate::Returned
         } else {
             ExecutorUpdate::Done
@@ -71,7 +81,7 @@ impl Executor {
     ) -> (Outcome, Reading<Amount>) {
         let floor = self.setter(live.method.guest()).floors.hold(live.vm);
         let set = async {
-            let config = self.check_live(change).await?;
+            let config = self.check_live(change, live).await?;
             if change.grows() {
                 self.raise(actuator, live, config.as_ref()).await?;
                 return Ok(read_until_target(actuator, change).await);
@@ -89,14 +99,14 @@ impl Executor {
             // Until the VM has `shares: 0`, which a lock delays, each round of pvestatd replaces the target.
             let repeat_target = async {
                 let size = config
-                    .filter(VmConfig::is_auto_ballooned)
+                    .filter(|config| config.auto_ballooning().can_raise())
                     .as_ref()
                     .map(configured_size);
                 while size.is_some() {
                     sleep(REPEAT_TARGET).await;
-                    let now = self.check_live(change).await.ok().flatten();
-                    let raised_to = floor.target.lock().await;
-                    if *raised_to > Mib::ZERO {
+                    let now = self.check_live(change, live).await.ok().flatten();
+                    let newest = floor.target.lock().await;
+                    if newest.raised > Mib::ZERO {
                         break;
                     }
                     if now.as_ref().map(configured_size) == size {
@@ -143,21 +153,29 @@ impl Executor {
     pub(super) async fn lower(&self, live: LiveSize, most: Mib) -> Result<(), OutcomeCause> {
         let floor = self.setter.floors.hold(live.vm);
         let mut target = floor.target.lock().await;
-        *target = Mib::ZERO;
+        *target = NewestTarget {
+            raised: Mib::ZERO,
+            lowered: Some(live.size),
+        };
         floor.enforced.send_replace(Mib::ZERO);
         self.qemu.lower(live.vm, live.size, most).await
     }
 
-    /// Checks for a migration that has begun since the decision, and before a shrink for a pause. Returns the configuration if
-    /// it is readable now.
-    async fn check_live(&self, change: &Change) -> Result<Option<VmConfig>, OutcomeCause> {
-        let (vm, shrinks) = (change.vm, !change.grows());
+    /// Checks for a migration that has begun since the decision, and for a pause unless the change returns memory. Returns the
+    /// configuration if it is readable now.
+    async fn check_live(
+        &self,
+        change: &Change,
+        live: LiveSize,
+    ) -> Result<Option<VmConfig>, OutcomeCause> {
+        let vm = change.vm;
+        let obeys_pause = live.is_lasting || !change.grows();
         let (files, layout, node) = (self.files.clone(), self.layout.clone(), self.node.clone());
         let check = move || {
-            if shrinks && pause::effective_for_node(&layout).is_some() {
+            if obeys_pause && pause::effective_for_node(&layout).is_some() {
                 return Err(OutcomeCause::Paused);
             }
-            if shrinks && let Ok(Some(pause)) = pause::for_cluster(&files) {
+            if obeys_pause && let Ok(Some(pause)) = pause::for_cluster(&files) {
                 return Err(OutcomeCause::ClusterPaused(pause.by));
             }
             let text = pmxcfs::read_vm_config(&layout, &node, vm).ok().flatten();
@@ -175,14 +193,19 @@ impl Executor {
     pub(super) async fn raise(
         &self,
         actuator: &impl Actuator,
-        LiveSize { vm, method, size }: LiveSize,
+        LiveSize {
+            vm, method, size, ..
+        }: LiveSize,
         config: Option<&VmConfig>,
     ) -> Result<(), OutcomeCause> {
         let floor = self.setter(method.guest()).floors.hold(vm);
         let set = async |size: Mib, config| {
             let mut target = floor.target.lock().await;
-            *target = size.max(*target);
-            actuator.raise(vm, *target, config).await
+            *target = NewestTarget {
+                raised: size.max(target.raised),
+                lowered: None,
+            };
+            actuator.raise(vm, target.raised, config).await
         };
         set(size, config).await?;
 
@@ -223,22 +246,20 @@ impl Executor {
         };
         let mut new_baseline = None;
         let setter = self.setter(kind);
-        let _floor = setter.floors.hold(vm);
+        let floor = setter.floors.hold(vm);
         let record = async {
             let checked = setter.check_lines(vm).await;
             checked.map_err(OutcomeCause::from_error)?;
-            // The guest can have been released. Any other update follows a change that has stored a baseline.
+            // The guest can have been released.
             let config = self.config(vm).await?;
             if config.tags != tags {
                 return Err(OutcomeCause::Retagged);
             }
-            if update != FileUpdate::StopAutoBallooning && self.facts(vm).await?.is_none() {
-                return Err(OutcomeCause::Edited);
-            }
+
             let authorization = self.authorize(vm).await?;
             new_baseline = authorization.new_baseline;
             let option = match update {
-                FileUpdate::StopAutoBallooning => [("shares", "0".to_owned())],
+                FileUpdate::StopAutoBallooning => vec![("shares", "0".to_owned())],
                 FileUpdate::RestoreBalloon => {
                     self.edit_file(vm, |guest, files, _| {
                         guest.restore_balloon(files, clock::now())
@@ -257,7 +278,14 @@ impl Executor {
                     {
                         return Ok(());
                     }
-                    [(size_option(method).name(), size.0.to_string())]
+                    // Without `shares: 0`, pvestatd would take `balloon` for a minimum.
+                    let shares = (method.moves_balloon() && authorization.config.shares != Some(0))
+                        .then(|| ("shares", "0".to_owned()));
+                    Vec::from_iter(
+                        shares
+                            .into_iter()
+                            .chain([(size_option(method).name(), size.0.to_string())]),
+                    )
                 }
             };
             let ran = match (kind, update) {
@@ -268,6 +296,13 @@ impl Executor {
                 }
                 _ => CommandResult::from_set(setter.set(vm, &option).await),
             };
+            // `qm` has set the target too. A higher one has ended the command, and a lower one must be set again.
+            let newest = floor.target.lock().await;
+            if let (Some(size), FileUpdate::Size(..)) = (newest.lowered, update) {
+                // If this fails, the next decision reclaims the memory again.
+                let _ = self.qemu.lower(vm, size, Mib(u64::MAX)).await;
+            }
+            drop(newest);
             match ran {
                 CommandResult::Returned if setter.has_options(vm, &option).await? => Ok(()),
                 CommandResult::Returned => Err(OutcomeCause::NoEffect(kind)),

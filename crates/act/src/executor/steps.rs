@@ -47,6 +47,7 @@ impl Executor {
                     vm,
                     method: Method::Balloon,
                     size: *size,
+                    is_lasting: false,
                 };
                 let set = match step {
                     Step::RaiseBalloon(_) => self.raise(&self.qemu, live, None).await,

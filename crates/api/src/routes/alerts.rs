@@ -462,7 +462,7 @@ mod tests {
             }
         }
         for (field, text, advice) in [
-            ("memory", "3GB", "write 3GiB"),
+            ("memory", "3 gigs", "a size such as"),
             ("memory", "[no value]", "a size such as"),
             ("memory", "3é", "a size such as"),
             ("for", "1d", "write 24h"),

@@ -7,6 +7,7 @@
 use std::ops::Range;
 
 use crate::trace::{Demand, Piece};
+use vm_autoscale_decide::SMALL_STEP;
 use vm_autoscale_model::{Amount, Moment, Resource, Verdict, milliseconds};
 
 use super::SETTLES;
@@ -61,6 +62,7 @@ impl SteadyConditions {
         // The means of a policy still contain the usage before the last tick.
         let mut known_until = last_tick - tick - milliseconds(SETTLES);
         let mut highest = 0.0_f64;
+        let mut before: Option<(i64, f64)> = None;
         let mut peak: Option<(i64, f64)> = None;
         for Piece { start, end, value } in demand.pieces_after(known_until) {
             let last = match self.resource {
@@ -68,7 +70,15 @@ impl SteadyConditions {
                 // The reading at the end belongs to the next piece.
                 Resource::Memory => end - tick,
             };
-            let is_calm = self.usage.contains(&value) && highest - value <= self.largest_drop;
+            // Memory grows ahead of a large step, and of small steps in consecutive ticks.
+            let is_rise = |(since, from): (i64, f64)| {
+                value - from >= SMALL_STEP.as_f64() - 1.0
+                    || value > from && start - since < 2 * tick
+            };
+            let rises = self.resource == Resource::Memory && before.is_some_and(is_rise);
+            before = Some((start, value));
+            let is_calm =
+                self.usage.contains(&value) && highest - value <= self.largest_drop && !rises;
             // Ticks count from the last one, because the end of a change brings a tick forward.
             let ends_at_tick = (end - last_tick) % tick == 0;
             if !is_calm || start > known_until || !ends_at_tick || last > latest {

@@ -211,7 +211,7 @@ impl OwnedConfig {
         );
         if has_ceiling
             && record.changes.options.contains_key("shares")
-            && as_configured.is_auto_ballooned()
+            && as_configured.auto_ballooning().can_lower()
         {
             match as_configured.shares {
                 None => found.repairs.push(Repair::Shares),

@@ -32,11 +32,16 @@ fn a_size_may_have_a_fraction_or_a_space_as_long_as_it_is_whole_mebibytes() {
 }
 
 #[test]
+fn sizes_are_read_as_proxmox_writes_them() {
+    for (text, mib) in [("4096", 4096), ("8GB", 8192), ("8G", 8192), ("512M", 512)] {
+        assert_eq!(Mib::read(text), Ok(Mib(mib)), "{text}");
+    }
+}
+
+#[test]
 fn a_size_without_a_clear_unit_is_refused_with_the_remedy() {
     assert_eq!(hint::<Mib>("4"), "write 4GiB");
-    assert_eq!(hint::<Mib>("4096"), "write 4096MiB");
-    assert_eq!(hint::<Mib>("8GB"), "write 8GiB");
-    assert_eq!(hint::<Mib>("512M"), "write 512MiB");
+    assert_eq!(hint::<Mib>("64"), "write 64MiB or 64GiB");
     for bad in [
         "", "GiB", "-4GiB", "4..5GiB", "1e3MiB", "infGiB", "4GiBs", "٤GiB",
     ] {

@@ -6,6 +6,7 @@
 
 use std::cmp::Reverse;
 
+use crate::tuning::BALLOON_FREES;
 use vm_autoscale_model::failover::{Boot, FailoverAnswer, GuestFacts, Takeover};
 use vm_autoscale_model::{Amount, GuestKind, Mib, sufficient_size};
 
@@ -23,8 +24,6 @@ const REACTS: f64 = 3.0;
 /// The seconds from a boot until the guest's own balloon moves. The agent reclaims nothing from a guest whose need is rising
 /// fast, as it does while the programs load.
 const LOADS: f64 = 15.0;
-/// The MiB that one VM frees in a second, as recorded. All balloons move at once.
-pub const BALLOON_FREES: f64 = 149.0;
 
 /// The memory that one guest takes on one node.
 #[derive(Debug, Clone, Copy)]

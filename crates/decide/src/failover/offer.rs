@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use vm_autoscale_model::failover::GuestOffer;
 use vm_autoscale_model::{
-    ConfiguredOptions, GuestKind, Hint, Hold, Limits, MemoryMethod, Mib, Mode, Moment, PolicyKind,
-    Resource, Selection, Settings, Size, Snapshot, VmSettings, VmView, Window, memory_margin,
+    ConfiguredOptions, GuestKind, Hint, Hold, Limits, MemoryMethod, Mib, Mode, Moment, Resource,
+    Selection, Settings, Size, Snapshot, VmSettings, VmView, Window, memory_margin,
 };
 
-use crate::learned::{HandHold, Learned};
-use crate::{gates, methods, watchdog};
+use crate::guest::{methods, watchdog};
+use crate::learned::{Learned, ManualEditHold};
+use crate::{gates, policy};
 
 /// The step of the result, so that a slowly rising peak does not change it often.
 const STEP: Mib = Mib(128);
@@ -36,16 +37,7 @@ pub fn least_size(own: &VmSettings, configured: &ConfiguredOptions, peak: Mib) -
 }
 
 fn least_size_with(own: &VmSettings, configured: &ConfiguredOptions, peak: Mib) -> Option<Mib> {
-    let rule = &own.memory.rule;
-    let with_headroom = Size::from(peak) * (1.0 + rule.headroom.fraction());
-    let by_policy = match own.policy {
-        PolicyKind::Adaptive => with_headroom,
-        PolicyKind::Threshold => {
-            with_headroom.max(Size::from(peak) / rule.high.fraction().max(0.01))
-        }
-        // The answer of a policy program cannot be predicted.
-        PolicyKind::Command => return None,
-    };
+    let by_policy = policy::memory_for_peak(own, peak)?;
     // A cap on changes can be used up when the node fails.
     let is_capped = own.changes.per_hour.or(own.changes.per_day).is_some();
     let moves_balloon = matches!(
@@ -54,7 +46,8 @@ fn least_size_with(own: &VmSettings, configured: &ConfiguredOptions, peak: Mib) 
     );
     let is_reclaimable =
         configured.kind == GuestKind::Qemu && own.mode == Mode::Auto && moves_balloon;
-    let least = (by_policy.to_mib().max(peak + memory_margin(peak)))
+    let least = by_policy
+        .max(peak + memory_margin(peak))
         .max(Limits::new(own, configured).memory_min);
     (is_reclaimable && !is_capped).then(|| Mib(least.0.div_ceil(STEP.0).saturating_mul(STEP.0)))
 }
@@ -109,9 +102,9 @@ fn is_reclaimable(
         return false;
     };
     let method = methods.first();
-    let forbids = |hold: HandHold| hold.forbids(false);
+    let forbids = |hold: ManualEditHold| hold.forbids(false);
     method.method.moves_balloon()
-        && method.can_reclaim()
+        && method.no_shrink.is_none()
         && gates::unmanageable(vm, Resource::Memory, snapshot).is_none()
         && !matches!(vm.hold, Some(Hold::Release { .. }))
         && vm
@@ -119,6 +112,6 @@ fn is_reclaimable(
             .need
             .value()
             .is_some_and(|need| !need.includes_cache)
-        && (learned.hand_hold(vm.id, Resource::Memory, now, forbids)).is_none()
+        && (learned.manual_edit_hold(vm.id, Resource::Memory, now, forbids)).is_none()
         && (learned.backs_off_until(vm.id, method.method, false, now)).is_none()
 }

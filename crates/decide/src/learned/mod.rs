@@ -7,21 +7,26 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use vm_autoscale_model::{
-    Amount, ChangeResult, Format, Identity, LearnedState, Method, Moment, Outcome, Reason,
-    Resource, Size, Stored, VmId, VmView,
+    ChangeResult, Format, Identity, LearnedState, Method, Moment, Outcome, Resource, Size, Stored,
+    VmId, VmView,
 };
 
-use crate::proposal::Proposal;
-
+mod advance;
 mod backoff;
-mod hand_hold;
+mod balloon;
+mod kills;
+mod manual_edit_hold;
+mod offline_vcpus;
 mod resource;
+mod rise;
 mod stops;
 mod transfer;
 
 pub(crate) use backoff::Failures;
-pub(crate) use hand_hold::HandHold;
+pub(crate) use balloon::{BalloonState, size_at_start};
+pub(crate) use manual_edit_hold::ManualEditHold;
 pub(crate) use resource::{ReachedCap, ResourceLearned};
+pub(crate) use rise::Rise;
 pub use transfer::LEARNED_MAX;
 
 /// The time without shrinks after a container needed the memory that was taken from it. It can grow meanwhile.
@@ -50,6 +55,9 @@ pub struct Learned {
     committed: Option<Moment>,
     #[serde(skip)]
     pub(super) stops: stops::Stops,
+    /// The rise of the memory that is in use on the node.
+    #[serde(skip)]
+    pub(super) node_usage: Rise,
 }
 
 impl Default for Learned {
@@ -62,6 +70,7 @@ impl Default for Learned {
             memory: None,
             committed: None,
             stops: stops::Stops::default(),
+            node_usage: Rise::default(),
         }
     }
 }
@@ -86,7 +95,7 @@ pub struct VmLearned {
     shrinks: BTreeMap<Method, Failures>,
     /// The methods that an admin moved by hand.
     #[serde(default)]
-    holds: BTreeMap<Method, HandHold>,
+    holds: BTreeMap<Method, ManualEditHold>,
     /// The end of the time without memory shrinks, after a container needed all its memory or a shrink was undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "hurt_until")]
@@ -155,26 +164,9 @@ impl Learned {
         }
     }
 
-    /// Counts the reading behind `proposal`, and stores whether the node refused the scale-up or a part of it. A proposal
-    /// without a reading resets the counts.
-    pub(super) fn record_proposal(&mut self, proposal: &Proposal, now: Moment) {
-        let verdict = &proposal.verdict;
-        if proposal.gives_up() {
-            self.was_reduced.insert(verdict.resource, now);
-        }
-        let Some(vm) = self.vms.get_mut(&verdict.vm) else {
-            return;
-        };
-        let state = vm.state_mut(verdict.resource);
-        state.low = state.low.after(proposal.low_reading);
-        state.calm = state.calm.after(proposal.reclaimable_reading);
-        let refused = &mut state.refused;
-        match verdict.reason {
-            Reason::HostFull { .. } => *refused = Some(now),
-            _ if proposal.is_cut() => *refused = Some(now),
-            Reason::WaitsForCapacity { .. } => {}
-            _ => *refused = None,
-        }
+    /// Stores that the agent reclaims `resource` from a VM.
+    pub(super) fn record_reclaiming(&mut self, resource: Resource, now: Moment) {
+        self.was_reduced.insert(resource, now);
     }
 
     /// Whether the agent reclaimed `resource` from any VM less than `span` ago.
@@ -377,11 +369,6 @@ impl Learned {
     pub fn retain(&mut self, known: impl Fn(VmId) -> bool) {
         self.vms.retain(|id, _| known(*id));
     }
-}
-
-/// The position of a method of `vm`, as read back.
-pub(super) fn position(vm: &VmView, method: Method) -> Option<Amount> {
-    vm.method(method)?.position.get()
 }
 
 impl VmLearned {

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::kills::Kills;
-use crate::memory_trace::MemoryTrace;
-use crate::offline_vcpus::OfflineVcpus;
-use vm_autoscale_model::{Caps, ChangeResult, MOST_CHANGES, Moment, Outcome, Per, PolicyKind};
-
+use super::advance::Advance;
+use super::kills::Kills;
+use super::offline_vcpus::OfflineVcpus;
+use super::{BalloonState, Rise};
 use crate::policy;
+use vm_autoscale_model::{Caps, ChangeResult, MOST_CHANGES, Moment, Outcome, Per, PolicyKind};
 
 /// The time after a refusal in which the hysteresis of the capacity applies.
 const REFUSED: Duration = Duration::from_secs(5 * 60);
@@ -60,9 +60,15 @@ pub(crate) struct ResourceLearned {
     /// The vCPUs that the guest has left offline. Empty for memory.
     #[serde(default, skip_serializing_if = "OfflineVcpus::is_empty")]
     pub(crate) offline_vcpus: OfflineVcpus,
-    /// The recent sizes of the guest's memory.
+    /// The target of the balloon or of the memory limit. Empty for CPU.
+    #[serde(default, skip_serializing_if = "BalloonState::is_empty")]
+    pub(crate) balloon: BalloonState,
+    /// The rise of the need for memory.
     #[serde(skip)]
-    pub(crate) trace: MemoryTrace,
+    pub(crate) rise: Rise,
+    /// The memory that the guest has got ahead of its last rise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) advance: Option<Advance>,
     /// The minutes since 1970 of the last changes, oldest first; at most [`MOST_CHANGES`].
     #[serde(default)]
     pub(crate) changes: VecDeque<i64>,
@@ -177,11 +183,13 @@ impl ResourceLearned {
         self.reset_readings();
         self.watched = ObservationTime::default();
         self.keep_cache_until = None;
+        self.balloon = BalloonState::default();
+        self.advance = None;
     }
 
     pub(crate) fn forget_policies(&mut self) {
         (self.policy, self.parked, self.kills) = (None, None, None);
-        self.trace = MemoryTrace::default();
+        self.rise = Rise::default();
     }
 
     pub(crate) fn take_policies(&mut self, from: Self) {
@@ -204,7 +212,8 @@ impl ResourceLearned {
     /// Stores the times that follow from the result of a change.
     pub(super) fn record_change(&mut self, done: &ChangeResult) {
         let skips = self.skipped.take().map_or(0, |(in_a_row, _)| in_a_row);
-        self.trace.record_change(done);
+        self.balloon.record_change(done);
+        self.advance = Advance::after(self.advance, done);
         self.offline_vcpus.record_change(done);
         if done.outcome.moved() {
             self.last_change = Some(done.at);

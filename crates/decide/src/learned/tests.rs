@@ -1,6 +1,6 @@
 use super::*;
 use vm_autoscale_fixture::{NOW, vm};
-use vm_autoscale_model::{ByHand, Caps, Change, Reading, Reason, SizeOption, VmName};
+use vm_autoscale_model::{Amount, ByHand, Caps, Change, Reading, Reason, SizeOption, VmName};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -38,7 +38,7 @@ fn holds_last_a_day_from(start: Moment, advance: Duration) {
         learned.begin(now);
         assert_eq!(
             learned
-                .hand_hold(vm.id, Resource::Cpu, now, |_| true)
+                .manual_edit_hold(vm.id, Resource::Cpu, now, |_| true)
                 .is_some(),
             holds
         );

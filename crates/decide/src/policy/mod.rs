@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::gates::memory_margin;
 use vm_autoscale_model::{
-    Cores, GuestKind, KnownPeak, Moment, Outlook, Percent, PolicyKind, Reason, Resource,
-    ResourceSettings, Size,
+    Cores, GuestKind, KnownPeak, Mib, Moment, Outlook, Percent, PolicyKind, Reason, Resource,
+    ResourceSettings, Size, VmSettings,
 };
 
 /// Usage of this fraction of the allocation counts as full: samples of one second are accurate to about one percent.
@@ -203,6 +203,22 @@ impl Policy for State {
             Self::Adaptive(policy) => policy.want(observation),
             Self::Threshold(policy) => policy.want(observation),
         }
+    }
+}
+
+/// The memory at which a guest with the settings `own` does not grow for a need of `peak`, apart from its margin. `None` for a policy
+/// program, whose answer cannot be predicted.
+pub(crate) fn memory_for_peak(own: &VmSettings, peak: Mib) -> Option<Mib> {
+    let rule = &own.memory.rule;
+    let with_headroom = Size::from(peak) * (1.0 + rule.headroom.fraction());
+    match own.policy {
+        PolicyKind::Adaptive => Some(with_headroom.to_mib()),
+        PolicyKind::Threshold => Some(
+            with_headroom
+                .max(Size::from(peak) / rule.high.fraction().max(0.01))
+                .to_mib(),
+        ),
+        PolicyKind::Command => None,
     }
 }
 

@@ -202,7 +202,7 @@ fn a_balloon_that_proxmox_ve_moves_is_left_to_it_until_the_guest_needs_more() {
     harness.snapshot = later(harness.snapshot.clone(), TICK);
     let change = live(&mut harness, 1).remove(0);
     assert!(
-        change.grows() && matches!(change.reason, Reason::NeedsMore { .. }),
+        change.grows() && matches!(change.reason, Reason::NeedRises { .. }),
         "{change:?}"
     );
     // A minimum of the admin applies at once.

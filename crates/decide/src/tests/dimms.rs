@@ -116,11 +116,16 @@ fn a_pending_memory_stops_the_balloon_and_brings_no_dimms() {
         (own.balloon, own.shares) = (Some(Mib(2048)), Some(0));
         vm.memory.balloon.actual = Reading::known(Mib(3072), NOW, Source::Qemu);
         let mut harness = Harness::with_vms([vm]);
-        (0..2500).for_each(|_| drop(harness.step()));
-        assert_eq!(
-            harness.reason(101, Resource::Memory),
-            MethodObstacle::PendingMemory(Mib(2048)).into()
+        let changes = Vec::from_iter((0..2500).flat_map(|_| harness.step().changes));
+        assert!(
+            changes
+                .iter()
+                .all(|change| change.method == Method::Balloon && !change.grows()),
+            "{changes:?}"
         );
+        let is_stopped = harness.reason(101, Resource::Memory)
+            == MethodObstacle::PendingMemory(Mib(2048)).into();
+        assert_eq!((is_stopped, changes.is_empty()), (need > 2048, need > 2048));
     }
 }
 

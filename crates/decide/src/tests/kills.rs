@@ -30,7 +30,7 @@ fn after(pressure_event: PressureEvent, policy: PolicyKind, has: Mib) -> Harness
     };
     let mut harness = Harness::with_vms([holding(101, has, before)]);
     harness.profile().policy = policy;
-    harness.vm(101).lock = Some("backup".into());
+    harness.vm(101).lock = Some("migrate".into());
     harness.step();
     let memory = &mut harness.vm(101).memory;
     memory.need = memory_need(3000).map(|mut need| {
@@ -199,7 +199,7 @@ fn a_cap_on_changes_does_not_prevent_the_scale_up_after_a_kill() {
 fn the_drop_of_a_restart_is_no_kill() {
     for (uptime, expected) in [(3600, &[12_288.0][..]), (2, &[])] {
         let mut harness = Harness::with_vms([holding(101, Mib::gib(8), 8000)]);
-        harness.vm(101).lock = Some("backup".into());
+        harness.vm(101).lock = Some("migrate".into());
         harness.step();
         harness.vm(101).memory.need = memory_need(800);
         harness.vm(101).uptime = Reading::known(Duration::from_secs(uptime), NOW, Source::Proc);
@@ -266,7 +266,7 @@ fn a_drop_during_a_gap_in_the_readings_is_no_kill() {
     for (minutes, expected) in [(1, &[12_288.0][..]), (30, &[])] {
         let mut harness = Harness::with_vms([holding(101, Mib::gib(8), 7800)]);
         harness.vm(101).uptime = Reading::known(Duration::from_secs(86_400), NOW, Source::Proc);
-        harness.vm(101).lock = Some("backup".into());
+        harness.vm(101).lock = Some("migrate".into());
         harness.step();
         harness.vm(101).memory.need = memory_need(3000);
         assert_eq!(scale_ups(harness, minutes), expected);

@@ -279,6 +279,14 @@ fn a_balloon_that_still_moves_after_its_change_is_not_replaced_by_another() {
     for change in changes {
         let actual = &mut node.harness.vm(change.vm.get()).memory.balloon.actual;
         *actual = Reading::known(Mib::from_f64(change.from.value()), NOW, Source::Qemu);
+        let reached = change.from;
+        node.harness.learned.record_outcome(&ChangeResult {
+            change,
+            outcome: Outcome::Partial(vm_autoscale_model::OutcomeCause::StillMoving { reached }),
+            now: Reading::known(reached, NOW, Source::Qemu),
+            at: node.harness.snapshot.at,
+            took: Duration::ZERO,
+        });
     }
     assert!((0..2).all(|_| node.step().changes.is_empty()));
     assert_ne!(node.run(1), [], "it has not moved for ten seconds");

@@ -57,7 +57,7 @@ fn running(harness: &mut Harness, from: u64, to: u64) {
 
 type Trouble = fn(&mut Harness);
 
-/// The conditions that block every change but a return of memory.
+/// The conditions that block every command.
 const TROUBLES: [(&str, Trouble); 9] = [
     ("backup", |it| it.vm(101).lock = Some("backup".into())),
     ("snapshot", |it| it.vm(101).lock = Some("snapshot".into())),
@@ -95,7 +95,7 @@ const TROUBLES: [(&str, Trouble); 9] = [
 ];
 
 #[test]
-fn reclaimed_memory_is_returned_whatever_blocks_a_scale_up_above_the_configured_size() {
+fn reclaimed_memory_is_returned_in_any_trouble_and_a_guest_grows_in_most() {
     for (name, trouble) in TROUBLES {
         let mut harness = reclaimed(3900);
         trouble(&mut harness);
@@ -105,7 +105,8 @@ fn reclaimed_memory_is_returned_whatever_blocks_a_scale_up_above_the_configured_
         harness.vm(101).memory.need = memory_need(3900);
         assert_eq!(harness.tick().changes.len(), 1, "{name}");
         trouble(&mut harness);
-        assert_eq!(harness.tick().changes, [], "{name}");
+        let waits = ["hung /etc/pve", "a release that waits", "back-off"].contains(&name);
+        assert_eq!(returned(&mut harness).is_none(), waits, "{name}");
     }
 }
 
@@ -202,6 +203,7 @@ fn the_file_gets_a_lasting_size_when_nothing_blocks_it() {
             .map(|(_, update)| *update)
     };
     let mut harness = reclaimed(3900);
+    harness.tick();
     ended(&mut harness, (4096, 6144), Outcome::Applied);
     assert_eq!(unrecorded(&mut harness), None, "another one can follow");
     wait(&mut harness, 2);
@@ -331,6 +333,8 @@ fn updates_file_of_container(needs: &[u64], pressure: bool) -> bool {
     let mut container = super::starts::container(None);
     container.configured_options.kind = vm_autoscale_model::GuestKind::Lxc;
     container.memory.configured = Mib(512);
+    container.memory.balloon.configured = None;
+    container.memory.balloon.actual = Reading::unknown("it is a container");
     container.memory.ceiling = Reading::known(Mib(1024), NOW, Source::Cgroup);
     let mut harness = Harness::with_vms([container]);
     harness.snapshot.host.memory_available = Reading::known(Mib(1024), NOW, Source::Proc);

@@ -99,7 +99,7 @@ fn the_policy_state_of_another_version_is_dropped_and_the_other_learned_state_is
     packed["cpu"]["policy"] = serde_json::json!({"adaptive": {"cpu": {"books": []}}});
     packed["memory"]["added_later"] = 7.into();
     let unpacked = VmLearned::unpacked(LearnedState::from(packed.clone())).unwrap();
-    assert_eq!(unpacked, own.without_policies());
+    assert_eq!(unpacked.packed(), own.without_policies().packed());
     // The version is right, but the state of a policy has another form.
     packed["learned_version"] = 1.into();
     let unpacked = VmLearned::unpacked(LearnedState::from(packed)).unwrap();

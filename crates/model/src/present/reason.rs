@@ -27,6 +27,8 @@ pub enum Tone {
 macro_rules! just_changed {
     () => {
         Reason::NeedsMore { .. }
+            | Reason::NeedRises { .. }
+            | Reason::UnusedAfterRise
             | Reason::Saturated { .. }
             | Reason::Throttled { .. }
             | Reason::WaitsForCpu { .. }
@@ -70,6 +72,8 @@ impl Reason {
                 need: Amount::Memory(need),
             } => format!("needs {need} plus a margin of free memory"),
             Self::NeedsMore { need } => format!("needs {need}"),
+            Self::NeedRises { need, per_second } => format!("needs {need}, and {per_second} more each second"),
+            Self::UnusedAfterRise => "has not used the memory that it got ahead of a rise".to_owned(),
             Self::Saturated { usage } => format!("uses its whole allocation ({usage})"),
             Self::Throttled { usage, held_back } => {
                 format!("uses {usage}, and its CPU limit throttles it {held_back} of the time")

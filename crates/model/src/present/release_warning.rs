@@ -9,7 +9,7 @@ impl fmt::Display for ReleaseWarning {
     #[rustfmt::skip]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::BalloonNeeded { vm, configured, needs } => write!(f, "balloon is not restored to {configured}: the guest needs {needs} now; {}", release_again(*vm)),
+            Self::BalloonNeeded { vm, configured, needs } => write!(f, "the running VM is not reduced to {configured}: the guest needs {needs} now, and keeps its memory until its next power cycle; {}", release_again(*vm)),
             Self::BalloonLimited(memory) => write!(f, "balloon is set to {memory}, the present or pending memory: the earlier value was larger"),
             Self::VcpusLimited { configured, most } => write!(f, "vcpus is set to {most} instead of {configured}: the present or pending sockets × cores allow no more"),
             Self::LimitKept { vm, has: Some(has), configured, why } => write!(f, "memory stays at {has} instead of {configured}: {why}; {}", release_again(*vm)),

@@ -141,7 +141,10 @@ impl Observer {
         };
         self.other_resources = others.iter().map(resources).collect();
         let arrivals = self.arrivals.read(&self.layout, &self.node, &self.listed);
-        other_guests::sum(&self.other_resources, arrivals, self.ballooning_target)
+        let (all, mut demand) =
+            other_guests::sum(&self.other_resources, arrivals, self.ballooning_target);
+        demand.starts = other_guests::starts(&self.listed, &self.node);
+        (all, demand)
     }
 
     /// Queries the monitors of all running VMs that are due.

@@ -58,6 +58,14 @@ fn highest(config: &VmConfig) -> Mib {
 /// The ceiling for `wanted`, and the reason if it is lower.
 pub(super) fn capped(config: &VmConfig, places: &StartNodes, wanted: Mib) -> (Mib, Option<String>) {
     let by_size = highest(config);
+
+    if let Some(fits) = places
+        .ceiling
+        .filter(|fits| *fits < wanted.min(by_size).min(places.memory.unwrap_or(wanted)))
+    {
+        let why = "with more, the VM could take memory that the other guests of this node need, at a boot or by deflate-on-oom; migrate a VM, or reduce one";
+        return (fits, Some(why.to_owned()));
+    }
     match places.memory {
         // Linux refuses a mapping above the node's memory and swap (mm/util.c: __vm_enough_memory).
         Some(node) if node < wanted.min(by_size) => {

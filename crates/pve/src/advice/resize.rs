@@ -63,7 +63,7 @@ fn memory(config: &VmConfig, size: Mib, ceiling: Option<Mib>) -> Vec<Setting> {
     };
     // Proxmox VE refuses a balloon above `memory`. One that pvestatd does not move is the size of the guest.
     let balloon = config.balloon.filter(|_| config.has_balloon());
-    let balloon = balloon.map(|least| match config.is_auto_ballooned() {
+    let balloon = balloon.map(|least| match config.auto_ballooning().can_lower() {
         true => least.min(size),
         false => size,
     });

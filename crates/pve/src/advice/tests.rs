@@ -34,6 +34,7 @@ fn places(cpus: u32, others: &[(&str, Option<u32>)]) -> StartNodes {
         .iter()
         .map(|(name, cpus)| ((*name).to_owned(), node(*cpus)));
     StartNodes {
+        ceiling: None,
         here: node(Some(cpus)),
         others: others.collect(),
         memory: Some(Mib::gib(128)),
@@ -58,7 +59,7 @@ fn each_kind_of_vm_gets_the_expected_advice() {
     for (config, set) in [
         (
             "ostype: l26\ncores: 2\nmemory: 2100\n",
-            "hotplug=network,disk,cpu,usb cores=6 vcpus=2",
+            "hotplug=network,disk,cpu,usb cores=6 vcpus=2 memory=18432 balloon=2624 shares=0",
         ),
         // FreeBSD and others would have only 1 GiB after the power cycle.
         ("ostype: other\ncores: 6\nhotplug: cpu\nmemory: 2048\n", ""),
@@ -119,13 +120,15 @@ fn each_kind_of_vm_gets_the_expected_advice() {
             "balloon: 0\ncores: 6\nhotplug: cpu\nmemory: 65536\n",
             "balloon=65536 shares=0",
         ),
-        ("template: 1\ncores: 2\n", ""),
+        (
+            "template: 1\ncores: 2\n",
+            "hotplug=network,disk,cpu,usb cores=6 vcpus=2",
+        ),
     ] {
         let advice = advice(config, &here);
         assert_eq!(words(&advice), set, "{config}: {:?}", advice.not_advised);
-        let silent = set.is_empty() && !config.starts_with("template");
         assert!(
-            !silent || !advice.not_advised.is_empty(),
+            !set.is_empty() || !advice.not_advised.is_empty(),
             "{config}: nothing is reported"
         );
         assert!(advice.lines.iter().all(|line| !line.why.is_empty()));
@@ -147,15 +150,14 @@ fn a_guest_that_could_have_a_single_gibibyte_after_the_power_cycle_is_warned_of(
 fn the_balloon_makes_room_where_it_can() {
     let mut here = places(6, &[]);
     let plain = "ostype: l26\ncores: 6\nhotplug: cpu\nmemory: 33792\n";
-    let balloon = "memory=65536 balloon=33792 shares=0";
+    let balloon = "memory=65536 balloon=34522 shares=0";
     for (more, set) in [
         ("", balloon),
         ("balloon: 0", balloon),
-        ("balloon: 33000\nshares: 0", "memory=65536"),
-        // The guest would lose more than 2 % of its size.
-        ("balloon: 20000\nshares: 0", "memory=65536 balloon=20588"),
-        ("balloon: 20000", ""),
-        ("memory: 8192", ""),
+        ("balloon: 33000\nshares: 0", "memory=65536 balloon=33730"),
+        ("balloon: 20000\nshares: 0", "memory=65536 balloon=20730"),
+        ("balloon: 20000", balloon),
+        ("memory: 8192", "memory=65536 balloon=9504 shares=0"),
         ("hostpci0: 01:00.0", ""),
         ("ostype: win11", ""),
         ("cpu: kvm32", ""),
@@ -179,7 +181,7 @@ fn dimms_are_advised_only_on_request_and_never_below_a_balloon() {
         advise(&config, &places(6, &[]), wish(6), methods)
     };
     let unasked = of("", ALL);
-    assert!(unasked.lines.is_empty() && unasked.not_advised[0].contains("memory.method: dimm"));
+    assert_eq!(words(&unasked), "memory=32768 balloon=4662 shares=0");
     let dimms = "hotplug=cpu,memory numa=1 memory=4096";
     assert_eq!(words(&of("", Methods::DIMMS)), dimms);
     assert_eq!(
@@ -210,10 +212,10 @@ fn no_advice_changes_a_running_guest_whose_new_size_is_pending() {
         ))
     };
     assert_eq!(of("memory: 6144"), "cores=6 vcpus=4");
-    assert_eq!(of("cores: 2"), "memory=12288 balloon=8192 shares=0");
+    assert_eq!(of("cores: 2"), "memory=12288 balloon=8294 shares=0");
     assert_eq!(
         of("memory: 10240"),
-        "cores=6 vcpus=4 memory=12288 balloon=10240 shares=0"
+        "cores=6 vcpus=4 memory=12288 balloon=10295 shares=0"
     );
 }
 
@@ -226,7 +228,7 @@ fn a_large_ceiling_is_made_up_for_and_each_cost_is_named() {
     };
     let advice = advise(&config, &places(6, &[]), wish, ALL);
     assert!(
-        words(&advice).ends_with("memory=4096 balloon=1145 shares=0"),
+        words(&advice).ends_with("memory=4096 balloon=1246 shares=0"),
         "{advice:?}"
     );
     let costs = advice.costs.concat();

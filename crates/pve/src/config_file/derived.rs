@@ -6,7 +6,8 @@ use super::value::{list, well_formed_tags};
 use super::{Section, VmConfig, header, key_value, note_pending};
 use crate::launch;
 use vm_autoscale_model::{
-    CapabilityCause, ConfiguredOptions, Cores, GuestKind, Identity, Mib, SizeOption, VmId,
+    AutoBallooning, CapabilityCause, ConfiguredOptions, Cores, GuestKind, Identity, Mib, NextStart,
+    SizeOption, VmId,
 };
 
 impl VmConfig {
@@ -187,10 +188,28 @@ impl VmConfig {
         self.hugepages.is_some() || self.passthrough || self.keeps_memory
     }
 
-    /// Whether pvestatd changes the balloon (auto-ballooning). With `balloon` equal to `memory` it has no range.
-    pub fn is_auto_ballooned(&self) -> bool {
-        let has_range = |size: Mib| size > Mib::ZERO && size < self.memory;
-        self.balloon.is_some_and(has_range) && self.shares != Some(0)
+    /// What pvestatd can do with the balloon.
+    pub fn auto_ballooning(&self) -> AutoBallooning {
+        AutoBallooning::of(self.memory, self.balloon, self.shares)
+    }
+
+    /// The memory of a VM at its next start; `None` for a template.
+    pub fn next_start(&self) -> Option<NextStart> {
+        let next = self.next();
+        let has_ceiling =
+            next.shares == Some(0) && next.balloon > Some(Mib::ZERO) && !next.is_windows();
+        let unasked = if has_ceiling {
+            NextStart::unasked(next.memory, next.deflate_on_oom == Some(true))
+        } else {
+            Mib::ZERO
+        };
+        let size = next.memory_given();
+        let is_expected = next.starts_with_node || has_ceiling && size < next.memory;
+        (self.container.is_none() && !self.template).then_some(NextStart {
+            size,
+            unasked,
+            is_expected,
+        })
     }
 
     /// Whether the VM has a balloon device.

@@ -16,16 +16,17 @@ function cause({state, managed, rightsized}, resource, excess) {
   if (excess > 0 && rightsized?.[resource]?.staged) return '';
   if (!state) return managed ? '' : 'The agent does not change this guest.';
   const {reason, last} = state[resource];
-  const codes = [reason.code, last?.change.reason.code ?? ''];
+  const why = resource === 'memory' ? state.memory_target?.reason : last?.change.reason;
+  const codes = [reason.code, why?.code ?? ''];
   const difference = amount(UNITS[resource], Math.abs(excess));
   if (excess < 0 && codes.some((code) => RECLAIMED.includes(code))) return `The agent has reclaimed ${difference} because the node was low on ${NAMES[resource]}.`;
   if (excess < 0 && resource === 'memory' && state.auto_ballooning) return 'The auto-ballooning of Proxmox VE also reclaims memory from this VM.';
   const change = `The agent has ${excess > 0 ? 'added' : 'removed'} ${difference}`;
   if (codes.includes('outside_limits')) return `${change} to keep the guest within its minimum and maximum.`;
   if (excess > 0 && codes.includes('hinted')) return `${change} because a hint asked for more.`;
-  if (excess > 0 && last) return `${change} because the guest needed more.`;
-  if (excess < 0 && codes.some((code) => ['calmed_down', 'below_threshold'].includes(code))) return `${change} because the guest needed less.`;
-  // The last change does not always explain the size, and is unknown after a restart of the agent.
+  if (excess > 0 && why) return `${change} because the guest needed more.`;
+  if (excess < 0 && codes.some((code) => ['calmed_down', 'below_threshold', 'unused_after_rise'].includes(code))) return `${change} because the guest needed less.`;
+  // Another program can have set the size, and the last change of CPU is unknown after a restart of the agent.
   return 'The events below list the changes that the agent has made.';
 }
 

@@ -91,6 +91,7 @@ fn limits() -> ResizeLimits {
     };
     ResizeLimits {
         places: StartNodes {
+            ceiling: None,
             here,
             others: Vec::new(),
             memory: Some(Mib::gib(64)),
@@ -291,7 +292,18 @@ fn in_every_order_the_vm_starts_keeps_what_it_has_and_gets_its_file_back() {
             let is_resized = last == Some(&Rightsize(order));
             assert_eq!(files.rightsized().is_some(), is_resized, "{past:?}");
             let has = size_of(&files.as_configured(), size.resource());
-            assert_eq!(has == Some(size), is_resized, "{past:?}");
+            // A later `prepare` adds the memory that the kernel needs for the ceiling.
+            let mut later = past.iter().rev().take_while(|it| **it != Rightsize(order));
+            let is_prepared_later =
+                later.find(|it| matches!(it, Prepare | UndoPrepare)) == Some(&Prepare);
+            let overhead = if is_prepared_later && size.resource() == Resource::Memory {
+                256.0
+            } else {
+                0.0
+            };
+            let has_size =
+                has.is_some_and(|has| (0.0..=overhead).contains(&(has.value() - size.value())));
+            assert_eq!(has_size, is_resized, "{past:?}");
             let findings = files.guest().next_start(files, false).unwrap();
             assert_eq!(findings.sentences(vm()), [""; 0], "{past:?}");
 
@@ -301,7 +313,7 @@ fn in_every_order_the_vm_starts_keeps_what_it_has_and_gets_its_file_back() {
                 if is_resized && undos[0] == UndoPrepare {
                     assert_eq!(
                         size_of(&files.as_configured(), size.resource()),
-                        has,
+                        Some(size),
                         "{past:?}"
                     );
                 }
@@ -371,7 +383,7 @@ fn the_ceiling_of_a_prepared_vm_follows_and_prepare_has_nothing_to_add() {
     let done = files.rightsized().unwrap();
     assert_eq!(
         (done.cpu, done.memory),
-        (pending(2.0, 3.0), pending(4096.0, 2048.0))
+        (pending(2.0, 3.0), pending(4151.0, 2048.0))
     );
     files.power_cycle();
     assert!(!files.rightsized().unwrap().is_pending());

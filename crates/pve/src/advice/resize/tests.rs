@@ -18,6 +18,7 @@ fn places() -> StartNodes {
         limits,
     };
     StartNodes {
+        ceiling: None,
         here: node(32),
         others: vec![("pve2".to_owned(), node(12))],
         memory: Some(Mib::gib(64)),
@@ -74,9 +75,9 @@ fn a_ceiling_keeps_its_ratio_within_the_bounds_of_prepare() {
     assert_eq!(of(mib(4096), mib(2048), false), 3072.0);
     assert_eq!(of(mib(4096), mib(2048), true), 6144.0);
     assert_eq!(
-        of(mib(4096), mib(1024), true),
+        of(mib(4096), mib(512), true),
         4096.0,
-        "four times the size"
+        "eight times the size"
     );
     assert_eq!(of(mib(4096), mib(60_000), false), 65_536.0, "the node");
     let cpus = Amount::vcpus;

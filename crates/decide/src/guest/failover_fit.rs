@@ -6,11 +6,11 @@ use vm_autoscale_model::{
 
 /// The largest size that another node can give a VM.
 #[derive(Debug)]
-pub(super) struct LargestFit<'a> {
+pub(crate) struct LargestFit<'a> {
     /// The size.
-    pub(super) most: Size,
+    pub(crate) most: Size,
     /// The node with that capacity.
-    pub(super) node: &'a OtherNode,
+    pub(crate) node: &'a OtherNode,
 }
 
 /// Returns the most of `resource` that one of `others` can give `vm`. `None` means no limit: `host.failover_fit` does
@@ -22,7 +22,7 @@ pub(super) struct LargestFit<'a> {
 /// # Errors
 ///
 /// The resources of the other nodes are unknown.
-pub(super) fn failover_limit<'a>(
+pub(crate) fn failover_limit<'a>(
     vm: &VmView,
     resource: Resource,
     others: &'a Reading<Vec<OtherNode>>,
@@ -63,7 +63,7 @@ pub(super) fn failover_limit<'a>(
 
 /// The capacity of `node` for one VM. QEMU does not start with more vCPUs than the node has (QemuServer.pm:
 /// config_to_command); CPU time is shared. For memory, the limits of this node are assumed for the other node.
-pub(super) fn capacity(node: &OtherNode, resource: Resource, limits: &HostLimits) -> Size {
+pub(crate) fn capacity(node: &OtherNode, resource: Resource, limits: &HostLimits) -> Size {
     match resource {
         Resource::Cpu => node.cpus.into(),
         Resource::Memory => {

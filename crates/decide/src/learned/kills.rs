@@ -1,28 +1,22 @@
 //! The scale-up after an OOM kill in the guest. It applies with every policy.
 //!
-//! A guest that does not count its kills has probably had one if its usage suddenly drops from nearly all of its memory.
-
-use std::time::Duration;
+//! A guest that does not count its kills has probably had one if its usage suddenly drops from nearly all of its memory,
+//! or after a fast rise that was about to fill it. A full page cache hides neither.
 
 use serde::{Deserialize, Serialize};
 
-use super::gates::memory_margin;
-use super::policy::{FULL, SHORTAGE_FACTOR};
-use super::usage::Usage;
+use super::Rise;
+use crate::gates::memory_margin;
+use crate::policy::{FULL, SHORTAGE_FACTOR};
+use crate::tuning::{
+    CONFIRMED_WITHIN, DROP_OF_KILL, GROWTH_WAITS, KEEPS_PACE, NEARLY_FULL, UNSEEN_RISE,
+};
+use crate::usage::Usage;
 use vm_autoscale_model::{Moment, Size};
-
-/// If usage was above this fraction of the allocation, and drops by [`KILLED`] of it between two ticks, the kernel has
-/// killed a program.
-const NEARLY_FULL: f64 = 0.9;
-const KILLED: f64 = 0.15;
-/// The time for which the scale-up after a kill waits for a lock or capacity on the node.
-const GROWTH_WAITS: Duration = Duration::from_secs(600);
-/// The time for which a counted kill waits for the confirmation of the node, whose readings are 5 s apart.
-const CONFIRMED_WITHIN: Duration = Duration::from_secs(15);
 
 /// The state for the memory of one guest.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Kills {
+pub(crate) struct Kills {
     /// The need and the allocation at the previous tick.
     before: Option<(Size, Size)>,
     /// The time of the guest's last statistics, and the allocation when the agent first saw them.
@@ -31,12 +25,15 @@ pub(super) struct Kills {
     unconfirmed: Option<Moment>,
     /// The time of the last kill and the size that the guest should have after it, until the guest has this size.
     growth: Option<(Moment, Size)>,
+    /// The need below which the next reading shows a kill, while a fast rise is about to fill the guest.
+    #[serde(skip)]
+    killed_below: Option<Size>,
 }
 
 impl Kills {
     /// Removes the pressure events from `usage` if the guest has grown since it reported them. QEMU repeats the last
     /// statistics for two seconds or more.
-    pub(super) fn ignore_outdated_pressure_events(&mut self, usage: &mut Usage, allocation: Size) {
+    pub(crate) fn ignore_outdated_pressure_events(&mut self, usage: &mut Usage, allocation: Size) {
         self.statistics.take_if(|(read, _)| *read != usage.read);
         let (_, had) = *self.statistics.get_or_insert((usage.read, allocation));
         if allocation > had {
@@ -45,14 +42,16 @@ impl Kills {
     }
 
     /// Adds the measurements of a tick. Returns whether they show a kill.
-    pub(super) fn record(
+    pub(crate) fn record(
         &mut self,
         now: Moment,
         usage: &Usage,
+        rise: &Rise,
         allocation: Size,
         max: Size,
     ) -> bool {
-        let dropped = self.dropped_from_full(usage, allocation);
+        let dropped = self.dropped_from_full(usage, allocation)
+            | self.dropped_from_rise(usage, rise, allocation);
         if usage.killed == Some(true) {
             self.unconfirmed = Some(now);
         }
@@ -77,13 +76,27 @@ impl Kills {
     }
 
     /// Forgets the previous usage, so that the next reading does not look like a drop.
-    pub(super) fn forget_usage(&mut self) {
+    pub(crate) fn forget_usage(&mut self) {
         self.before = None;
+        self.killed_below = None;
     }
 
     /// The size for the guest after a recent kill, until the guest has it.
-    pub(super) fn wanted_size(&self) -> Option<Size> {
+    pub(crate) fn wanted_size(&self) -> Option<Size> {
         self.growth.map(|(_, size)| size)
+    }
+
+    /// Whether usage dropped after a rise that would have filled the guest before the next reading.
+    fn dropped_from_rise(&mut self, usage: &Usage, rise: &Rise, allocation: Size) -> bool {
+        let need = usage.samples.last().map_or(Size::ZERO, |last| last.value);
+        // The balloon can have moved since the statistics.
+        let held = self.statistics.map_or(allocation, |(_, held)| held);
+        let fills = rise.speed().0 > KEEPS_PACE && need + rise.speed() * UNSEEN_RISE >= held;
+        let killed_below = std::mem::replace(
+            &mut self.killed_below,
+            fills.then_some(need - held * DROP_OF_KILL),
+        );
+        killed_below.is_some_and(|below| need <= below)
     }
 
     /// Whether usage dropped as it does after a kill. A spike counts as the usage before.
@@ -95,7 +108,8 @@ impl Kills {
         // A large guest can have gibibytes free at nine tenths of its memory.
         let reserve = Size::from(memory_margin(held.to_mib()));
         let dropped_from = |peak: Size, free: Size| {
-            peak >= (held * NEARLY_FULL).max(held - free) && need <= peak.min(held) - held * KILLED
+            peak >= (held * NEARLY_FULL).max(held - free)
+                && need <= peak.min(held) - held * DROP_OF_KILL
         };
         // The node does not see memory that the guest's kernel reserves without writing to it.
         let spike = Size::from(usage.spike.unwrap_or_default());

@@ -5,25 +5,27 @@ use vm_autoscale_model::{
     VmView,
 };
 
-use super::failover_fit;
+use super::capacity::Capacity;
+use super::memory::NodeMemory;
 use super::memory_rule::{capacity_for, refused_below_configured_size};
-use super::node_capacity::{Capacity, Demand, running};
-use super::node_memory::NodeMemory;
 use super::overcommit::overcommit;
-use super::proposal::Proposal;
+use crate::guest::failover_fit;
+use crate::guest::proposal::Proposal;
+use crate::guest::request::Demand;
+use crate::readings::running;
 
 /// The memory that is free for starting guests after the `proposals` were granted. Memory reclaimed from Windows does not
 /// count.
-pub(super) fn memory_capacity(
+pub(crate) fn memory_capacity(
     proposals: &[&mut Proposal],
     memory: &NodeMemory,
     snapshot: &Snapshot,
 ) -> MemoryCapacity {
     let adjustments = proposals.iter().filter_map(|p| p.adjustment.as_ref());
     let adjustments =
-        adjustments.filter(|adjustment| adjustment.gives && !adjustment.is_filled_at_boot);
+        adjustments.filter(|adjustment| adjustment.can_shrink && !adjustment.is_filled_at_boot);
     let idle = adjustments.map(|adjustment| {
-        (adjustment.has - adjustment.in_use.max(adjustment.least)).max(Size::ZERO)
+        (adjustment.current - adjustment.in_use.max(adjustment.least)).max(Size::ZERO)
     });
     let reclaimable = memory.being_freed + idle.sum();
     let mut lacks =
@@ -45,7 +47,7 @@ pub(super) fn memory_capacity(
 }
 
 /// `None` unless the node has refused memory to a guest, or runs managed guests and its buffer is gone.
-pub(super) fn full_node(
+pub(crate) fn full_node(
     proposals: &[&mut Proposal],
     memory: &NodeMemory,
     snapshot: &Snapshot,

@@ -38,18 +38,14 @@ pub(super) fn as_configured(
     if method.method.moves_balloon() && vm.memory.balloon.deflates_on_oom {
         limits = limits.without_quarter(own, &vm.configured_options);
     }
-    if method.method.moves_balloon() && own.memory.min.is_none() && is_moved_by_proxmox(vm) {
-        let has = method.stops.stop_at_most(method.allocation).to_mib();
+    if method.method.moves_balloon()
+        && own.memory.min.is_none()
+        && vm.memory.auto_ballooning().can_lower()
+    {
+        let has = method.valid_sizes.stop_at_most(method.allocation).to_mib();
         limits.memory_min = limits.memory_min.min(has);
     }
     limits
-}
-
-/// Whether pvestatd moves the balloon between `balloon` and `memory`, by the free memory of the node.
-pub(super) fn is_moved_by_proxmox(vm: &VmView) -> bool {
-    let balloon = &vm.memory.balloon;
-    let least = balloon.configured.unwrap_or(vm.memory.configured);
-    balloon.device && balloon.shares != Some(0) && least < vm.memory.configured
 }
 
 impl Range {
@@ -59,10 +55,10 @@ impl Range {
             Resource::Cpu => (Size::from(limits.cpu_min), Size::from(limits.cpu_max)),
             Resource::Memory => (Size::from(limits.memory_min), Size::from(limits.memory_max)),
         };
-        let most = method.stops.stop_at_most(max);
+        let most = method.valid_sizes.stop_at_most(max);
         let top = most.min(ceiling);
         Self {
-            bottom: method.stops.stop_at_least(min).min(top),
+            bottom: method.valid_sizes.stop_at_least(min).min(top),
             top,
             by_max: most <= ceiling,
             has_next_method: false,
@@ -94,7 +90,7 @@ impl Range {
                 max: method.amount(self.top),
                 wants: method.amount(wanted),
                 is_ceiling: !self.has_next_method
-                    && self.top >= method.stops.stop_at_most(method.ceiling),
+                    && self.top >= method.valid_sizes.stop_at_most(method.ceiling),
             },
             (true, false) => Reason::AtCeiling {
                 ceiling: method.amount(self.top),

@@ -18,16 +18,14 @@ use std::cmp::Reverse;
 
 use vm_autoscale_model::{Reason, ReclaimCause, Resource, Size};
 
-use super::adjustment::Wish;
-use super::balance::{self, Party};
+use super::balance::{self, GuestTarget};
+use super::capacity::Capacity;
 use super::division::Division;
-use super::node_capacity::{Capacity, Demand};
-use super::node_memory::NodeMemory;
-use super::proposal::{self, Proposal};
-
-/// A VM without `deflate-on-oom` goes below this fraction of its configured size only after others have shrunk. A balloon
-/// returns about 200 MiB a second, so a program that allocates faster depends on the memory that the guest still has.
-const DEEP_BELOW: f64 = 0.75;
+use super::memory::NodeMemory;
+use crate::guest::adjustment::{GrowReason, worthwhile};
+use crate::guest::proposal::{self, Proposal};
+use crate::guest::request::Demand;
+use crate::tuning::DEEP_BELOW;
 
 /// The uses of memory, in the order in which they are served. The present need of each guest comes before all of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,7 +59,7 @@ enum Purpose {
 }
 
 /// Applies the rule to the `proposals` for memory.
-pub(super) fn apply(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
+pub(crate) fn apply(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
     grant(proposals, memory);
 
     let refused = refused_below_configured_size(proposals);
@@ -77,12 +75,13 @@ pub(super) fn apply(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
         (Rank::SetAside, memory.set_aside),
     ];
     let free = memory.free_after_shrinks() + balance::planned_shrinks(proposals);
-    let mut guests = balance::parties(proposals);
+    let mut guests = balance::targets(proposals);
     let kept = divide(&mut guests, free, &kept_free);
 
     // While balloons are still freeing memory, a guest waits for all of its part, so that it gets it in one change.
     let spare = memory.spare() - kept;
-    let is_ready = |guest: &Party<'_>| memory.being_freed == Size::ZERO || guest.lacks() <= spare;
+    let is_ready =
+        |guest: &GuestTarget<'_>| memory.being_freed == Size::ZERO || guest.lacks() <= spare;
     let mut given = balance::hand_out_spare(&mut guests, spare + memory.slack(), |guest| {
         is_ready(guest) && is_far_below(guest)
     });
@@ -92,33 +91,36 @@ pub(super) fn apply(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
     memory.hand_out(given);
 
     let lacks = kept + given - free;
-    let holds_extra = guests.iter().any(Party::holds_extra);
+    let holds_extra = guests.iter().any(GuestTarget::holds_extra);
     let owed: Size = guests
         .iter()
-        .filter(|guest| is_far_below(guest) || holds_extra && guest.target > guest.has)
-        .map(Party::lacks)
+        .filter(|guest| is_far_below(guest) || holds_extra && guest.target > guest.current)
+        .map(GuestTarget::lacks)
         .sum();
-    let tolerated = match refused + memory.requested > Size::ZERO {
-        true => Size::ZERO,
-        false => memory.slack(),
+    let tolerated = if refused + memory.requested > Size::ZERO {
+        Size::ZERO
+    } else {
+        memory.slack()
     };
     if lacks + owed > tolerated {
-        let cause = match lacks > tolerated {
-            true => memory.cause(refused),
-            false => ReclaimCause::FairShare,
+        let cause = if lacks > tolerated {
+            memory.cause(refused)
+        } else {
+            ReclaimCause::FairShare
         };
         balance::reclaim(&mut guests, lacks + owed, cause);
     }
+    explain_refused_caches(proposals);
 }
 
 /// Sets the target sizes of the `guests` by dividing their memory plus the `free` memory by rank. `kept_free` competes in
 /// the same division; returns the amount that it gets.
-fn divide(guests: &mut [Party<'_>], free: Size, kept_free: &[(Rank, Size)]) -> Size {
+fn divide(guests: &mut [GuestTarget<'_>], free: Size, kept_free: &[(Rank, Size)]) -> Size {
     let parts = Vec::from_iter(guests.iter().map(parts));
     let above_need = guests
         .iter()
         .zip(&parts)
-        .map(|(guest, (need, _))| guest.has - *need);
+        .map(|(guest, (need, _))| guest.current - *need);
     let all = parts.iter().flat_map(|(_, parts)| parts).chain(kept_free);
     let division = Division::new(free + above_need.sum(), all.copied());
     for (guest, (need, parts)) in guests.iter_mut().zip(&parts) {
@@ -129,7 +131,7 @@ fn divide(guests: &mut [Party<'_>], free: Size, kept_free: &[(Rank, Size)]) -> S
 }
 
 /// The size that `guest` keeps in any case, and the further memory that it asks for with each rank.
-fn parts(guest: &Party<'_>) -> (Size, [(Rank, Size); 5]) {
+fn parts(guest: &GuestTarget<'_>) -> (Size, [(Rank, Size); 5]) {
     let adjustment = &guest.adjustment;
     let rank = |purpose| Rank::Priority(Reverse(guest.proposal.priority), purpose);
     let configured = adjustment
@@ -147,20 +149,20 @@ fn parts(guest: &Party<'_>) -> (Size, [(Rank, Size); 5]) {
             rank(Purpose::FastRise),
             adjustment
                 .method
-                .stops
+                .valid_sizes
                 .stop_at_least(configured * DEEP_BELOW),
         )
     };
     let sizes = [
-        (Rank::Peak, adjustment.keeps.min(adjustment.configured)),
+        (Rank::Peak, adjustment.peak_size.min(adjustment.configured)),
         preferred,
         (rank(Purpose::Configured), configured),
         (rank(Purpose::AboveConfigured), adjustment.in_use),
         (Rank::Idle(Reverse(guest.proposal.priority)), Size::INFINITE),
     ];
     let (need, most) = (
-        adjustment.least.min(guest.has),
-        adjustment.rests_at.max(guest.has),
+        adjustment.least.min(guest.current),
+        adjustment.resting_size.max(guest.current),
     );
     let mut below = need;
     let part = |(rank, size): (Rank, Size)| {
@@ -172,19 +174,20 @@ fn parts(guest: &Party<'_>) -> (Size, [(Rank, Size); 5]) {
 }
 
 /// Whether `guest` is so far below its target size that the agent reclaims memory from others for it.
-fn is_far_below(guest: &Party<'_>) -> bool {
-    let (adjustment, step) = (&guest.adjustment, balance::worthwhile(Resource::Memory));
+fn is_far_below(guest: &GuestTarget<'_>) -> bool {
+    let adjustment = &guest.adjustment;
+    let step = worthwhile(Resource::Memory);
     let reach = adjustment
         .grows_to
         .filter(|_| guest.proposal.target.is_none());
-    reach.is_some_and(|reach| match adjustment.wish {
-        Wish::Cache(_) => guest.lacks() >= step.min(reach - guest.has),
-        _ => guest.lacks() > step.max(guest.has - adjustment.need),
+    reach.is_some_and(|reach| match adjustment.grow_reason {
+        GrowReason::Cache(_) => guest.lacks() >= step.min(reach - guest.current),
+        _ => guest.lacks() > step.max(guest.current - adjustment.need),
     })
 }
 
 /// The memory that the node has refused to guests below their configured size.
-pub(super) fn refused_below_configured_size(proposals: &[&mut Proposal]) -> Size {
+pub(crate) fn refused_below_configured_size(proposals: &[&mut Proposal]) -> Size {
     let refused = proposals.iter().filter_map(|p| p.refused);
     let owed = refused.filter(|request| request.demand != Demand::Extra);
     owed.map(|request| request.extra).sum()
@@ -216,7 +219,7 @@ fn grant(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
 }
 
 /// The memory that is free for a `demand` of this `priority`, and the committed memory that was subtracted.
-pub(super) fn capacity_for(
+pub(crate) fn capacity_for(
     demand: Demand,
     priority: u32,
     proposals: &[&mut Proposal],
@@ -233,10 +236,27 @@ pub(super) fn capacity_for(
             let idle: Size = lower
                 .filter_map(|p| Some(p.adjustment.as_ref()?.idle()))
                 .sum();
+            // A VM with `deflate-on-oom` can take its ceiling at any time, so only its own scale-up gets that memory.
+            let resting = proposals
+                .iter()
+                .filter(|p| p.allocation_delta() <= Size::ZERO);
+            let deflatable: Size = resting.map(|p| p.deflatable).sum();
             (
-                memory.for_extra(reclaimed - idle),
-                memory.untouched + reclaimed,
+                memory.for_extra(reclaimed + deflatable - idle),
+                memory.untouched + reclaimed + deflatable,
             )
+        }
+    }
+}
+
+/// Sets the reason in the verdict of each guest whose cache could grow but got no memory.
+fn explain_refused_caches(proposals: &mut [&mut Proposal]) {
+    for proposal in proposals.iter_mut().filter(|p| p.target.is_none()) {
+        if let Some(adjustment) = &proposal.adjustment
+            && matches!(adjustment.grow_reason, GrowReason::Cache(_))
+            && adjustment.grows_to.is_some()
+        {
+            proposal.verdict.reason = Reason::NoMemoryForCache;
         }
     }
 }

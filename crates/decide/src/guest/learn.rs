@@ -8,15 +8,15 @@ use vm_autoscale_model::{
     VmView,
 };
 
-use super::engine::Evaluation;
-use super::gates;
-use super::learned::{Learned, ResourceLearned};
+use super::measure;
 use super::methods::{self, Methods, UsableMethod, usable_method};
 use super::page_cache::record_cache_misses;
-use super::policy::{Observation, Policy, Want, program};
-use super::range::{Range, as_configured, is_moved_by_proxmox};
-use super::usage::{self, Usage};
-use super::watchdog;
+use super::range::{Range, as_configured};
+use super::{Evaluation, watchdog};
+use crate::gates;
+use crate::learned::{Learned, ResourceLearned};
+use crate::policy::{self, Observation, Policy, Want, program};
+use crate::usage::Usage;
 
 /// The result of this step for a resource that has a method.
 pub(super) struct Findings {
@@ -35,13 +35,15 @@ pub(super) struct Measurement {
     pub(super) range: Range,
     pub(super) want: Want,
     /// The size that the guest keeps while other VMs have idle memory. After that, [`Want::enough`] applies.
-    pub(super) keeps: Size,
+    pub(super) peak_size: Size,
+    /// The size without the memory that the guest has got ahead of a rise and not used, and the time from which it applies.
+    pub(super) without_advance: Option<(Size, Moment)>,
     /// The next question to the VM's policy program.
     pub(super) question: Option<ProgramQuestion>,
 }
 
 /// Holds the methods that an admin moved by hand. Returns each edit once, when its value has settled.
-pub(super) fn hold_methods_moved_by_hand(
+pub(crate) fn hold_methods_moved_by_hand(
     snapshot: &Snapshot,
     learned: &mut Learned,
     settings: &Settings,
@@ -121,11 +123,12 @@ impl Evaluation<'_> {
         let resource = method.method.resource();
         let widest = as_configured(self.widest, self.vm_settings(), vm, method);
         let range = Range::within_limits(&widest, method, methods.ceiling());
-        if resource == Resource::Memory {
-            let given = vm.memory.balloon.actual.get().or(vm.memory.ceiling.get());
-            state.trace.record_size(vm, given, self.now);
+        if resource == Resource::Memory
+            && let Some(size) = vm.memory.balloon.actual.get().or(vm.memory.ceiling.get())
+        {
+            state.balloon.record_size(vm, size, self.now);
         }
-        let mut usage = usage::measure(vm, method.method, self.now, self.oldest, Some(state))?;
+        let mut usage = measure::measure(vm, method.method, self.now, self.oldest, Some(state))?;
         // The usage of a VM also drops when the VM gets a new QEMU process. After a gap, a drop need not be sudden.
         let started = vm.uptime.get().map(|uptime| self.now - uptime);
         let last_measured = state.last_measured();
@@ -138,28 +141,61 @@ impl Evaluation<'_> {
         if resource == Resource::Memory {
             let need = usage.samples.last().map(|sample| sample.value.to_mib());
             usage.least = (usage.least).max(watchdog::least_size(vm, need.unwrap_or_default()));
-            state
-                .trace
-                .record_need(need.unwrap_or_default().into(), usage.read);
+            let need = Size::from(need.unwrap_or_default());
+            state.rise.record(need, usage.read);
             let kills = state.kills.get_or_insert_default();
             kills.ignore_outdated_pressure_events(&mut usage, method.allocation);
-            usage.under_pressure |= state.trace.confirm_deflation(&usage, self.now);
+            usage.under_pressure |= state.balloon.confirm_deflation(&usage, self.now);
             under_pressure = usage.under_pressure;
-            usage.under_pressure |= kills.record(self.now, &usage, method.allocation, range.top);
+            let was_killed =
+                kills.record(self.now, &usage, &state.rise, method.allocation, range.top);
+            usage.under_pressure |= was_killed;
+            state.advance = state
+                .advance
+                .filter(|_| !was_killed)
+                .and_then(|advance| advance.with_need(need, self.now));
             record_cache_misses(vm, state, self.now);
         }
-        let (want, keeps, question) = self.run_policy(vm, methods, &range, &usage, state);
+        let without_advance = self.size_without_advance(vm, method, state);
+        let (want, peak_size, question) = self.run_policy(vm, methods, &range, &usage, state);
         Ok(Measurement {
             usage,
             under_pressure,
             range,
             want,
-            keeps,
+            peak_size,
+            without_advance,
             question,
         })
     }
 
-    /// Gives the measurements to the policy of the VM. Returns its answer, [`Measurement::keeps`], and the next question
+    /// See [`Measurement::without_advance`]. Forgets an advance of which nothing is left.
+    fn size_without_advance(
+        &self,
+        vm: &VmView,
+        method: &UsableMethod,
+        state: &mut ResourceLearned,
+    ) -> Option<(Size, Moment)> {
+        let advance = state.advance?;
+        let peak = advance.peak.to_mib();
+        let free = Size::from(gates::least_free(vm.kind(), peak));
+        let size = policy::memory_for_peak(self.vm_settings(), peak).map(|size| {
+            let resting_size = self
+                .resting_size(vm, method, Size::INFINITE)
+                .unwrap_or_default();
+            // With less than half a reserve to spare, the next small rise would undo the shrink.
+            let calm =
+                Size::from(size.max(watchdog::least_size(vm, peak))).max(advance.peak + free * 1.5);
+            calm.max(advance.from).max(resting_size)
+        });
+        let size = size.filter(|size| method.shrinks_to(method.stop_for(*size)));
+        state
+            .advance
+            .take_if(|_| size.is_none() && advance.ends() <= self.now);
+        Some((size?, advance.ends()))
+    }
+
+    /// Gives the measurements to the policy of the VM. Returns its answer, [`Measurement::peak_size`], and the next question
     /// to the policy program if the VM has one.
     fn run_policy(
         &self,
@@ -194,12 +230,12 @@ impl Evaluation<'_> {
         // A built-in policy runs even for a VM with a policy program: its answer is the fallback.
         let policy = state.policy(self.vm_settings().policy);
         let mut want = policy.want(&observation);
-        let mut keeps = want.enough;
+        let mut peak_size = want.enough;
         // With `predict`, the policy's size includes the expected peak.
         let predicts = observation.settings.predict;
         if let Some(size) = policy.memory_for_peak(&observation) {
             if !self.shrinks_always(resource) {
-                keeps = size;
+                peak_size = size;
             }
             if !predicts && self.vm_settings().policy != PolicyKind::Command {
                 want.enough = want.enough.min(size);
@@ -208,10 +244,11 @@ impl Evaluation<'_> {
         if let Some(most) = self.size_by_pvestatd(vm, usage.least)
             && resource == Resource::Memory
         {
-            (keeps, want.enough) = (keeps.min(most), want.enough.min(most));
+            peak_size = peak_size.min(most);
+            want.enough = want.enough.min(most);
         }
         if self.vm_settings().policy != PolicyKind::Command {
-            return (want, keeps, None);
+            return (want, peak_size, None);
         }
 
         // The program decides within the limits of this moment, not within the widest ones.
@@ -220,8 +257,8 @@ impl Evaluation<'_> {
         let question = program::question(vm, self.vm_settings(), &observation, limits);
         let answer = vm.answers.get(&resource);
         let want = program::answered(answer, &observation, self.oldest, want);
-        let keeps = want.enough;
-        (want, keeps, Some(question))
+        let peak_size = want.enough;
+        (want, peak_size, Some(question))
     }
 
     /// A method that the settings no longer select, if it can grow now or `is_only_limit` of the guest. It never shrinks,
@@ -272,7 +309,7 @@ fn is_left_behind(method: Method, vm: &VmView, settings: &VmSettings) -> bool {
             cpu == CpuMethod::Vcpus
                 || (cpu == CpuMethod::Auto && vm.configured_options.cpulimit.is_none())
         }
-        Method::Balloon => memory == MemoryMethod::Dimm && !is_moved_by_proxmox(vm),
+        Method::Balloon => memory == MemoryMethod::Dimm && !vm.memory.auto_ballooning().can_lower(),
         Method::Dimm => memory == MemoryMethod::Balloon,
         Method::Limit => false,
     }

@@ -2,8 +2,8 @@
 
 use vm_autoscale_model::{Method, Mib, Overcommit, Protection, Size, Snapshot};
 
-use super::node_memory::NodeMemory;
-use super::proposal::Proposal;
+use super::memory::NodeMemory;
+use crate::guest::proposal::Proposal;
 
 /// The swap space that protects a node, as a fraction of its memory.
 pub const ENOUGH_SWAP: f64 = 0.25;

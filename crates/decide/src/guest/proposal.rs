@@ -8,52 +8,54 @@ use vm_autoscale_model::{
 };
 
 use super::adjustment::Adjustment;
-use super::learned::{Failures, Learned};
+use super::measure::{WITHOUT_CPU_METHOD, cpu_need};
 use super::methods::UsableMethod;
-use super::node_capacity::{Demand, Grant, Request};
-use super::usage::{WITHOUT_CPU_METHOD, cpu_need};
+use super::request::{Demand, Grant, Request};
+use crate::learned::{Failures, Learned};
 
 /// The proposal for one resource of one VM, made without regard to the other VMs.
-pub(super) struct Proposal {
-    pub(super) verdict: Verdict,
+pub(crate) struct Proposal {
+    pub(crate) verdict: Verdict,
     /// The method to move and the new size, if the VM is to change.
-    pub(super) target: Option<(UsableMethod, Size)>,
+    pub(crate) target: Option<(UsableMethod, Size)>,
     /// The change that the mode leaves to an admin.
-    pub(super) recommended: Option<Box<Change>>,
-    pub(super) kind: GuestKind,
-    pub(super) priority: u32,
+    pub(crate) recommended: Option<Box<Change>>,
+    pub(crate) kind: GuestKind,
+    pub(crate) priority: u32,
     /// Whether the mode lets the agent change the guest.
-    pub(super) is_automatic: bool,
+    pub(crate) is_automatic: bool,
     /// Whether the VM lacks the resource, or is below its minimum.
-    pub(super) urgent: bool,
+    pub(crate) urgent: bool,
     /// Whether the VM uses its whole allocation, or the guest shows a shortage or has little free memory.
-    pub(super) starved: bool,
+    pub(crate) starved: bool,
     /// The time of the last change of the resource.
-    pub(super) last_change: Option<Moment>,
+    pub(crate) last_change: Option<Moment>,
     /// The time of the last attempt, if the changes of the resource are skipped again and again.
-    pub(super) repeated_skip: Option<Moment>,
+    pub(crate) repeated_skip: Option<Moment>,
     /// Whether the node had no capacity for the VM recently.
-    pub(super) was_refused: bool,
+    pub(crate) was_refused: bool,
     /// The part of the request for which the node has no capacity now.
-    pub(super) refused: Option<Request>,
+    pub(crate) refused: Option<Request>,
     /// The scale-up that needs no capacity of the node: free huge pages, which other processes cannot use.
-    pub(super) own_capacity: Size,
+    pub(crate) own_capacity: Size,
     /// The memory that the guest lacks of its configured size. Zero for CPU.
-    pub(super) owed: Size,
+    pub(crate) owed: Size,
     /// The memory that the guest lacks of its present need plus two margins. Zero for CPU.
-    pub(super) needed: Size,
+    pub(crate) needed: Size,
     /// The part of its configured size that the agent has taken from the VM, even if it is not measured now. Zero for CPU.
-    pub(super) reclaimed: Size,
+    pub(crate) reclaimed: Size,
+    /// See [`super::live::deflatable`]. Zero for CPU.
+    pub(crate) deflatable: Size,
     /// The guest shrinks below this size only if the node runs low. `None` if it follows its need, or is not measured.
-    pub(super) rests_at: Option<Size>,
+    pub(crate) resting_size: Option<Size>,
     /// How far the agent may move the guest to balance the node.
-    pub(super) adjustment: Option<Adjustment>,
+    pub(crate) adjustment: Option<Adjustment>,
     /// The time of the reading, if this reading calls for a shrink.
-    pub(super) low_reading: Option<Moment>,
+    pub(crate) low_reading: Option<Moment>,
     /// The time of the reading, if this reading allows reclaiming from the VM.
-    pub(super) reclaimable_reading: Option<Moment>,
+    pub(crate) reclaimable_reading: Option<Moment>,
     /// The next question to the VM's policy program.
-    pub(super) question: Option<ProgramQuestion>,
+    pub(crate) question: Option<ProgramQuestion>,
 }
 
 /// The kinds of changes, in the order in which they start. A lack of memory kills programs, while a lack of CPU only
@@ -68,7 +70,7 @@ enum Urgency {
 
 impl Proposal {
     /// A proposal for a resource that has no method now.
-    pub(super) fn without_change(vm: &VmView, resource: Resource, reason: Reason) -> Self {
+    pub(crate) fn without_change(vm: &VmView, resource: Resource, reason: Reason) -> Self {
         Self::new(vm, resource, None, reason)
     }
 
@@ -79,7 +81,7 @@ impl Proposal {
     }
 
     /// A proposal for the resource of `method`, without a change so far.
-    pub(super) fn for_method(vm: &VmView, method: Method) -> Self {
+    pub(crate) fn for_method(vm: &VmView, method: Method) -> Self {
         Self::new(vm, method.resource(), Some(method), Reason::Fits)
     }
 
@@ -121,7 +123,8 @@ impl Proposal {
             owed: Size::ZERO,
             needed: Size::ZERO,
             reclaimed: Size::ZERO,
-            rests_at: None,
+            deflatable: Size::ZERO,
+            resting_size: None,
             adjustment: None,
             low_reading: None,
             reclaimable_reading: None,
@@ -130,17 +133,33 @@ impl Proposal {
     }
 
     /// Whether the VM grows by less than it requested, because the node has no capacity for the rest.
-    pub(super) fn is_cut(&self) -> bool {
+    pub(crate) fn is_cut(&self) -> bool {
         self.refused.is_some() && self.allocation_delta() > Size::ZERO
     }
 
-    /// Whether the VM shrinks for the node.
-    pub(super) fn gives_up(&self) -> bool {
-        matches!(self.verdict.reason, Reason::ReclaimedForNode { .. })
+    /// Counts the reading behind this proposal, and stores whether the node refused the scale-up or a part of it. A proposal without a
+    /// reading resets the counts.
+    pub(crate) fn record_in(&self, learned: &mut Learned, now: Moment) {
+        let verdict = &self.verdict;
+        if matches!(verdict.reason, Reason::ReclaimedForNode { .. }) {
+            learned.record_reclaiming(verdict.resource, now);
+        }
+        if learned.vm_state(verdict.vm).is_none() {
+            return;
+        }
+        let state = learned.state_mut(verdict.vm, verdict.resource);
+        state.low = state.low.after(self.low_reading);
+        state.calm = state.calm.after(self.reclaimable_reading);
+        match verdict.reason {
+            Reason::HostFull { .. } => state.refused = Some(now),
+            _ if self.is_cut() => state.refused = Some(now),
+            Reason::WaitsForCapacity { .. } => {}
+            _ => state.refused = None,
+        }
     }
 
     /// Plans a change of the allocation to `to`.
-    pub(super) fn set_target(&mut self, method: UsableMethod, to: Size, reason: Reason) {
+    pub(crate) fn set_target(&mut self, method: UsableMethod, to: Size, reason: Reason) {
         (self.verdict.target, self.verdict.reason) = (Some(method.amount(to)), reason);
         self.target = Some((method, to));
     }
@@ -155,7 +174,7 @@ impl Proposal {
     }
 
     /// The change of `method` that gives the VM the allocation `to`.
-    pub(super) fn change_to(&self, method: &UsableMethod, to: Size) -> Change {
+    pub(crate) fn change_to(&self, method: &UsableMethod, to: Size) -> Change {
         Change {
             vm: self.verdict.vm,
             name: self.verdict.name.clone(),
@@ -222,7 +241,7 @@ impl Proposal {
     }
 
     /// The change of the allocation; negative for a shrink.
-    pub(super) fn allocation_delta(&self) -> Size {
+    pub(crate) fn allocation_delta(&self) -> Size {
         self.target
             .as_ref()
             .map_or(Size::ZERO, |(method, to)| *to - method.allocation)
@@ -230,14 +249,14 @@ impl Proposal {
 }
 
 /// The priorities of the proposals that grow, the highest first.
-pub(super) fn growing_priorities(proposals: &[&mut Proposal]) -> Vec<u32> {
+pub(crate) fn growing_priorities(proposals: &[&mut Proposal]) -> Vec<u32> {
     let growing = (proposals.iter()).filter(|p| p.allocation_delta() > Size::ZERO);
     let priorities: BTreeSet<u32> = growing.map(|p| p.priority).collect();
     priorities.into_iter().rev().collect()
 }
 
 /// Cuts the scale-ups of the kind `demand` and of one `priority` to the amounts that `share` grants them.
-pub(super) fn serve(
+pub(crate) fn serve(
     proposals: &mut [&mut Proposal],
     demand: Demand,
     priority: u32,
@@ -255,7 +274,7 @@ pub(super) fn serve(
 }
 
 /// Refuses all scale-ups that need capacity of the node.
-pub(super) fn refuse_all(proposals: &mut [&mut Proposal], why: &Reason) {
+pub(crate) fn refuse_all(proposals: &mut [&mut Proposal], why: &Reason) {
     for proposal in proposals {
         if proposal.allocation_delta() > proposal.own_capacity {
             (proposal.target, proposal.verdict.reason) = (None, why.clone());
@@ -265,7 +284,7 @@ pub(super) fn refuse_all(proposals: &mut [&mut Proposal], why: &Reason) {
 
 /// The changes of the plan in the order in which they start: by urgency, then by priority, then the VM whose last
 /// change is the oldest. A change that is skipped again and again comes last, because it would block all behind it.
-pub(super) fn changes(proposals: &[Proposal], learned: &Learned, now: Moment) -> Vec<Change> {
+pub(crate) fn changes(proposals: &[Proposal], learned: &Learned, now: Moment) -> Vec<Change> {
     let mut moving: Vec<&Proposal> = proposals.iter().filter(|p| p.target.is_some()).collect();
     moving.sort_by_key(|p| {
         let failed = p.failures(learned).and_then(|failures| failures.last(now));
@@ -286,7 +305,7 @@ pub(super) fn changes(proposals: &[Proposal], learned: &Learned, now: Moment) ->
 
 /// The scale-ups of VMs that lack the resource or are below their minimum. A scale-up that keeps failing is not among
 /// them, so that it does not occupy the slot for urgent changes.
-pub(super) fn urgent(
+pub(crate) fn urgent(
     proposals: &[Proposal],
     learned: &Learned,
     now: Moment,

@@ -1,21 +1,10 @@
-//! The vCPUs that a guest leaves offline: the agent unplugs them, and tries again later.
-//!
-//! Leaving them plugged would gain nothing. A udev rule that the admin adds acts only on the next plug, and after a reset the
-//! guest would have all of them without a need.
+//! The vCPUs that a guest leaves offline, and when to try again.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use vm_autoscale_model::{
-    ChangeResult, Cores, Method, Mode, Moment, Outcome, OutcomeCause, Reason, Resource, Size,
-    VmView,
-};
-
-use super::engine::Evaluation;
-use super::learned::Learned;
-use super::methods::{UsableMethod, usable_method};
-use super::proposal::Proposal;
+use vm_autoscale_model::{ChangeResult, Method, Moment, Outcome, OutcomeCause, VmView};
 
 /// The minutes until the next plug, after the first ignored one and after each further one.
 const RETRY_MINUTES: [u64; 4] = [2, 10, 30, 60];
@@ -25,7 +14,7 @@ const OFFLINE_FOR: Duration = Duration::from_secs(60);
 /// What is known about the reaction of one guest to plugged vCPUs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct OfflineVcpus {
-    ignored: Option<IgnoredPlug>,
+    pub ignored: Option<IgnoredPlug>,
     /// The first of the consecutive readings with offline vCPUs.
     #[serde(skip)]
     since: Option<Moment>,
@@ -33,12 +22,19 @@ pub(crate) struct OfflineVcpus {
 
 /// The last plug, which the guest has ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-struct IgnoredPlug {
-    plugged: u32,
-    running: u32,
+pub(crate) struct IgnoredPlug {
+    pub plugged: u32,
+    pub running: u32,
     at: Moment,
     /// The number of ignored plugs before this one.
     earlier: usize,
+}
+
+impl IgnoredPlug {
+    pub(crate) fn may_retry(&self, now: Moment) -> bool {
+        let minutes = RETRY_MINUTES[self.earlier.min(RETRY_MINUTES.len() - 1)];
+        now.since(self.at) >= Duration::from_secs(60 * minutes)
+    }
 }
 
 impl OfflineVcpus {
@@ -92,67 +88,6 @@ impl OfflineVcpus {
             .is_some_and(|since| now.since(since) >= OFFLINE_FOR);
         if is_lasting && self.ignored.is_none_or(|last| last.plugged < plugged) {
             self.note_ignored(plugged, running, now);
-        }
-    }
-}
-
-impl Evaluation<'_> {
-    /// Changes the `proposal` for the CPU of a guest that has ignored its last plug.
-    pub(super) fn allow_for_offline_vcpus(
-        &self,
-        vm: &VmView,
-        proposal: &mut Proposal,
-        learned: &Learned,
-    ) {
-        let Some(IgnoredPlug {
-            plugged,
-            running,
-            at,
-            earlier,
-        }) = learned.state(vm.id, Resource::Cpu).offline_vcpus.ignored
-        else {
-            return;
-        };
-        if proposal.verdict.method != Some(Method::Vcpus) {
-            return;
-        }
-        let Ok(method) = usable_method(vm, Method::Vcpus, self.now, self.oldest) else {
-            return;
-        };
-        let reason = Reason::GuestIgnores { plugged, running };
-        proposal.verdict.leaves_vcpus_offline = true;
-        proposal.adjustment = None;
-
-        // The configured vCPUs stay plugged, so that the guest has them after its next boot.
-        let configured = method.configured_size(vm);
-        let kept = Size::from(Cores::whole(running)).max(configured);
-        let can_unplug = self.vm_settings().mode == Mode::Auto
-            && method.no_shrink.is_none()
-            && vm.set_by_agent.contains(&Method::Vcpus)
-            && self.check_obstacles(vm, &method, false, learned).is_ok();
-        if method.position > kept && can_unplug {
-            let all = UsableMethod {
-                allocation: method.position,
-                ..method
-            };
-            return proposal.set_target(all, kept, reason);
-        }
-
-        let minutes = RETRY_MINUTES[earlier.min(RETRY_MINUTES.len() - 1)];
-        let may_retry = self.now.since(at) >= Duration::from_secs(60 * minutes);
-        // The guest would not get back a configured vCPU that is unplugged now.
-        proposal.target.take_if(|(method, to)| {
-            if method.grows_to(*to) {
-                return !may_retry;
-            }
-            *to = to.max(configured);
-            !method.shrinks_to(*to)
-        });
-        if proposal.target.is_none()
-            && proposal.recommended.is_none()
-            && vm.running_changes.is_empty()
-        {
-            proposal.verdict.reason = reason;
         }
     }
 }

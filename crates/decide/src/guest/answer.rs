@@ -3,37 +3,37 @@
 use std::time::Duration;
 
 use vm_autoscale_model::{
-    CEILING_PER_OVERHEAD, Hint, Limits, Mib, Moment, Outlook, Reason, Resource, Size, VmView,
+    CEILING_PER_OVERHEAD, Hint, Limits, Mib, Moment, NextShrink, Outlook, Reason, Resource, Size,
+    VmView,
 };
 
-use super::adjustment::Wish;
-use super::engine::Evaluation;
-use super::gates::least_free;
+use super::Evaluation;
+use super::adjustment::GrowReason;
 use super::learn::Measurement;
-use super::learned::ResourceLearned;
+use super::live::memory_method;
+use super::measure;
 use super::methods::UsableMethod;
-use super::node_memory::is_set_by_agent;
-use super::policy::SHORTAGE_FACTOR;
-use super::range::{Range, is_moved_by_proxmox};
-use super::usage::{self, Usage};
+use super::range::Range;
+use crate::gates::least_free;
+use crate::learned::ResourceLearned;
+use crate::policy::SHORTAGE_FACTOR;
+use crate::tuning::{FOLLOWS_DEFLATION, KEEPS_PACE, STEP_COVERS};
+use crate::usage::Usage;
 
 /// For this long after its start, a VM gets its configured size. Databases, Java and kubelet size themselves by the
 /// resources that they find when they start.
 pub(super) const STARTS: Duration = Duration::from_secs(5 * 60);
 
-/// How long the scale-up after a deflation waits for free memory. After that, a guest that has not deflated further may shrink.
-const FOLLOWS_DEFLATION: Duration = Duration::from_secs(10 * 60);
-
 /// The size that a VM should have, by its policy and by the rules for all policies, and the measurements behind it.
 pub(super) struct PolicyAnswer {
     /// The wanted size; the present size if nothing is to change.
     pub(super) wanted: Size,
-    /// See [`super::policy::Want::enough`].
+    /// See [`crate::policy::Want::enough`].
     pub(super) enough: Size,
-    /// See [`Measurement::keeps`].
-    pub(super) keeps: Size,
+    /// See [`Measurement::peak_size`].
+    pub(super) peak_size: Size,
     /// A larger size that the guest gets only from spare memory, and its purpose.
-    pub(super) wish: Option<(Size, Wish)>,
+    pub(super) from_spare: Option<(Size, GrowReason)>,
     /// The need, as the policy measures it.
     pub(super) need: Size,
     /// The reason for the wanted size.
@@ -46,7 +46,7 @@ pub(super) struct PolicyAnswer {
     pub(super) follows_kill: bool,
     /// Whether the guest has less free memory than the reserve.
     pub(super) is_tight: bool,
-    /// The size with which a reduced VM stays ahead of its rising need; otherwise zero.
+    /// The size with which the guest stays ahead of its rising need; otherwise zero.
     pub(super) for_rise: Size,
     /// The size that would end the shortage, if the VM is under pressure.
     pub(super) ends_shortage: Option<Size>,
@@ -69,23 +69,27 @@ impl Evaluation<'_> {
         let mut answer = PolicyAnswer {
             wanted: want.amount,
             enough: want.enough,
-            keeps: measured.keeps,
-            wish: None,
+            peak_size: measured.peak_size,
+            from_spare: None,
             need: want.need,
             reason: want.reason,
             outlook: want.outlook,
             under_pressure: measured.under_pressure,
             follows_kill: false,
-            for_rise: size_for_rise(vm, &usage, method, state),
+            for_rise: size_for_rise(vm, &usage, method, state).min(range.top),
             is_tight: Size::from(usage.least) > method.allocation,
-            ends_shortage: usage::ends_shortage(vm, &usage, method.method, method.allocation),
+            ends_shortage: measure::ends_shortage(vm, &usage, method.method, method.allocation),
             read: usage.read,
         };
 
         if let Some(outlook) = &mut answer.outlook
-            && usage::fills_all_vcpus(vm, &usage, method.method)
+            && measure::fills_all_vcpus(vm, &usage, method.method)
         {
             outlook.upper = None;
+        }
+
+        if let Some((size, due)) = measured.without_advance {
+            self.return_advance(method, size, due, &mut answer);
         }
 
         // No policy may leave a guest less memory than its need plus a free reserve.
@@ -102,8 +106,11 @@ impl Evaluation<'_> {
         }
 
         if method.grows_to(answer.for_rise) && answer.wanted < answer.for_rise {
-            let need = method.amount(answer.need);
-            (answer.wanted, answer.reason) = (answer.for_rise, Reason::NeedsMore { need });
+            answer.wanted = answer.for_rise;
+            answer.reason = Reason::NeedRises {
+                need: method.amount(answer.need),
+                per_second: method.amount(state.rise.speed()),
+            };
         }
 
         // An OOM kill ends the memory pressure, but the guest still needs the scale-up.
@@ -115,8 +122,8 @@ impl Evaluation<'_> {
         }
 
         // Raise the balloon's target to what the guest has taken. Otherwise its driver would inflate the balloon again.
-        let is_recent = state.trace.rested(self.now) < FOLLOWS_DEFLATION;
-        if state.trace.has_deflated() && is_recent && method.grows_to(range.top) {
+        let is_recent = state.balloon.rested(self.now) < FOLLOWS_DEFLATION;
+        if state.balloon.has_deflated() && is_recent && method.grows_to(range.top) {
             let reserve = Size::from(least_free(vm.kind(), usage.least));
             answer.wanted = answer
                 .wanted
@@ -143,7 +150,8 @@ impl Evaluation<'_> {
         }
 
         // The first scale-up ends auto-ballooning. From then on the minimum applies, which would cause a second scale-up.
-        let ends_ballooning = method.method.moves_balloon() && is_moved_by_proxmox(vm);
+        let ends_ballooning =
+            method.method.moves_balloon() && vm.memory.auto_ballooning().can_lower();
         if ends_ballooning && answer.wanted > method.allocation {
             let limits = Limits::new(self.vm_settings(), &vm.configured_options);
             answer.wanted = answer.wanted.max(range.top.min(limits.memory_min.into()));
@@ -155,6 +163,35 @@ impl Evaluation<'_> {
             self.follow_cache(vm, method, until, &mut answer);
         }
         answer
+    }
+
+    /// Lowers the size that the policy wants to `size` once that is `due`, and announces it until then.
+    fn return_advance(
+        &self,
+        method: &UsableMethod,
+        size: Size,
+        due: Moment,
+        answer: &mut PolicyAnswer,
+    ) {
+        let is_unasked = answer.reason == Reason::Fits || answer.wanted < method.allocation;
+        if due <= self.now && is_unasked && size < answer.wanted {
+            answer.wanted = size;
+            answer.enough = answer.enough.min(size);
+            answer.reason = Reason::UnusedAfterRise;
+        }
+        if let Some(outlook) = &mut answer.outlook
+            && outlook
+                .shrink
+                .as_ref()
+                .is_none_or(|next| due < next.not_before)
+        {
+            outlook.shrink = Some(NextShrink {
+                to: method.amount(size),
+                not_before: due.max(self.now),
+                peak: None,
+                watch_first: false,
+            });
+        }
     }
 
     /// Raises the size that the policy wants, and the size that is enough, to the strongest hint. Policies do not learn
@@ -228,24 +265,32 @@ impl Evaluation<'_> {
                 (answer.wanted, answer.enough) = (own, own);
                 answer.reason = Reason::JustStarted;
             }
-            Resource::Memory => answer.wish = Some((own, Wish::Start)),
+            Resource::Memory => answer.from_spare = Some((own, GrowReason::Start)),
         }
     }
 }
 
-/// See [`PolicyAnswer::for_rise`]. Each change covers only the next seconds, so a short burst takes little from the node.
+/// See [`PolicyAnswer::for_rise`].
 fn size_for_rise(
     vm: &VmView,
     usage: &Usage,
     method: &UsableMethod,
     state: &ResourceLearned,
 ) -> Size {
-    let ((rise, ahead), has) = (state.trace.rise(), method.allocation);
-    let runs_out = ahead >= method.grain() && Size::from(usage.least) + ahead > has;
-    match runs_out && method.method.moves_balloon() && is_set_by_agent(vm) {
-        true => (has + (rise * 3.0).max(Mib::gib(1).into())).min(method.configured_size(vm)),
-        false => Size::ZERO,
+    let ahead = state.rise.ahead();
+    let margin = Size::from(least_free(vm.kind(), usage.least));
+    // A balloon keeps pace with a slow rise, which may therefore use half of the margin.
+    let usable = if state.rise.speed().0 > KEEPS_PACE {
+        Size::ZERO
+    } else {
+        margin * 0.5
+    };
+    let runs_out =
+        ahead >= method.grain() && Size::from(usage.least) + ahead > method.allocation + usable;
+    if !runs_out || method.method != memory_method(vm) {
+        return Size::ZERO;
     }
+    method.allocation + (state.rise.speed() * STEP_COVERS).max(margin * 2.0)
 }
 
 /// The need plus one and a half reserves. With less, the next small rise of the need would undo a shrink.

@@ -1,11 +1,8 @@
 //! Divides an amount of CPU or memory among the scale-ups that ask for it.
 
-use vm_autoscale_model::{
-    Amount, Cores, GuestKind, HostView, Method, Mib, Missing, Power, Reading, Reason, Resource,
-    Size, Snapshot, Unselected, VmView,
-};
+use vm_autoscale_model::{Amount, Cores, Mib, Reason, Resource, Size};
 
-use super::learned::position;
+use crate::guest::request::{Grant, Request};
 
 /// Hysteresis, as a fraction of the node: a request that was refused recently is granted only when this much is free
 /// beyond its smallest step. Without it, small amounts would each cause a change.
@@ -16,19 +13,6 @@ const HYSTERESIS_CPU: Cores = Cores::whole(1);
 const HYSTERESIS_MEMORY: Mib = Mib::gib(1);
 /// Smaller differences are rounding errors.
 const ROUNDING: f64 = 1e-9;
-
-/// The kind of a scale-up, which decides the capacity that it can use.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Demand {
-    /// Memory up to the configured size that the guest needs now.
-    Need,
-    /// The rest of such a scale-up up to the configured size, with which the policy stays ahead of the need.
-    Headroom,
-    /// Memory up to the configured size for a hint, a daily peak or the minimum.
-    Announced,
-    /// Memory above the configured size, and all CPU.
-    Extra,
-}
 
 /// The capacity for one kind of scale-up.
 #[derive(Debug, Clone, PartialEq)]
@@ -155,9 +139,6 @@ impl Capacity {
     }
 }
 
-/// The amount that a request gets, or the reason why it gets nothing.
-pub(super) type Grant = Result<Size, Reason>;
-
 /// Puts the grants of two groups back into the order of `requests`.
 pub(super) fn merge(
     requests: &[Request],
@@ -170,23 +151,6 @@ pub(super) fn merge(
         false => second.next(),
     };
     requests.iter().filter_map(grant).collect()
-}
-
-/// The request of one VM for more of a resource.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) struct Request {
-    /// The kind of the scale-up.
-    pub(super) demand: Demand,
-    /// The kind of the guest.
-    pub(super) kind: GuestKind,
-    /// The additional amount.
-    pub(super) extra: Size,
-    /// The smallest step.
-    pub(super) grain: Size,
-    /// Whether the VM lacks the resource, or is below its minimum.
-    pub(super) urgent: bool,
-    /// Whether the node had no capacity for the VM recently.
-    pub(super) was_refused: bool,
 }
 
 /// Divides `left` fairly, the smallest request first. The remainder from rounding is distributed in single steps.
@@ -214,49 +178,11 @@ fn divide(left: &mut Size, requests: &[Request]) -> Vec<Size> {
     granted
 }
 
-pub(super) fn unselected(host: &HostView) -> Result<Unselected, Missing> {
-    match &host.unselected {
-        Reading::Known { value, .. } => Ok(*value),
-        Reading::Unknown(why) => Err(Missing::Unselected(why.clone())),
-    }
-}
-
-/// The VMs that run on this node. A VM with an unknown state counts as running.
-pub(super) fn running(snapshot: &Snapshot) -> impl Iterator<Item = &VmView> {
-    let runs = |vm: &&VmView| vm.owner == snapshot.node && vm.power != Power::Stopped;
-    snapshot.vms.values().filter(runs)
-}
-
-/// The amount that the running changes of `resource` still add to `vm`.
-pub(super) fn pending_growth(vm: &VmView, resource: Resource) -> Size {
-    remaining_changes(vm, |method| method.resource() == resource)
-        .map(|distance| distance.max(Size::ZERO))
-        .sum()
-}
-
-/// The amount that the running changes of `resource` still take from `vm`.
-pub(super) fn pending_release(vm: &VmView, resource: Resource) -> Size {
-    remaining_changes(vm, |method| method.resource() == resource)
-        .map(|distance| (-distance).max(Size::ZERO))
-        .sum()
-}
-
-/// The remaining distance of each running change whose method `counts` accepts; negative for a shrink.
-pub(super) fn remaining_changes(
-    vm: &VmView,
-    counts: impl Fn(Method) -> bool,
-) -> impl Iterator<Item = Size> {
-    let changes = vm.running_changes.iter();
-    let changes = changes.filter(move |change| counts(change.method));
-    changes.map(|change| {
-        let has = position(vm, change.method).unwrap_or(change.from);
-        Size::from(change.to) - Size::from(has)
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::guest::request::Demand;
+    use vm_autoscale_model::GuestKind;
 
     /// The grants from `capacity` for requests, each with its amount and its step.
     fn grants<const N: usize>(capacity: f64, requests: [(f64, f64); N]) -> Vec<f64> {

@@ -8,36 +8,36 @@ use vm_autoscale_model::{
     VmView,
 };
 
-use super::gates::fresh_value;
+use crate::gates::fresh_value;
 
 /// The methods of one resource: `first` moves first; `beyond` continues at its end.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Methods {
+pub(crate) struct Methods {
     first: UsableMethod,
     beyond: Option<UsableMethod>,
 }
 
 /// A method that can be moved now. All sizes are known and recent.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct UsableMethod {
-    pub(super) method: Method,
+pub(crate) struct UsableMethod {
+    pub(crate) method: Method,
     /// The size that the VM has now, as read back.
-    pub(super) allocation: Size,
+    pub(crate) allocation: Size,
     /// The position of the method for that size. DIMMs: all memory of the VM. Balloon: its size, including DIMMs
     /// that are not online. vCPUs: all plugged vCPUs.
-    pub(super) position: Size,
+    pub(crate) position: Size,
     /// The largest size that the running VM can have.
-    pub(super) ceiling: Size,
+    pub(crate) ceiling: Size,
     /// The sizes at which the method can stop.
-    pub(super) stops: Stops,
+    pub(crate) valid_sizes: Stops,
     /// The largest single shrink.
-    pub(super) shrink_at_most: Size,
+    pub(crate) shrink_at_most: Size,
     /// The largest single scale-up.
-    pub(super) grow_at_most: Size,
+    pub(crate) grow_at_most: Size,
     /// The reason why the method cannot grow, if any.
-    pub(super) no_grow: Option<Reason>,
+    pub(crate) no_grow: Option<Reason>,
     /// The reason why the method cannot shrink, if any.
-    pub(super) no_shrink: Option<Reason>,
+    pub(crate) no_shrink: Option<Reason>,
 }
 
 /// A change of this part of a step already counts as a whole step, because of rounding errors.
@@ -45,39 +45,29 @@ const NEARLY_A_STEP: f64 = 0.999;
 
 impl UsableMethod {
     /// Converts `size` to an amount of the resource that the method moves.
-    pub(super) fn amount(&self, size: Size) -> Amount {
+    pub(crate) fn amount(&self, size: Size) -> Amount {
         self.method.resource().amount(size)
     }
 
     /// Whether a change to `size` would be a scale-up by at least one step.
-    pub(super) fn grows_to(&self, size: Size) -> bool {
+    pub(crate) fn grows_to(&self, size: Size) -> bool {
         size >= self.allocation + self.grain() * NEARLY_A_STEP
     }
 
     /// Whether a change to `size` would be a shrink by at least one step.
-    pub(super) fn shrinks_to(&self, size: Size) -> bool {
+    pub(crate) fn shrinks_to(&self, size: Size) -> bool {
         size <= self.allocation - self.least_step_down() * NEARLY_A_STEP
     }
 
-    /// Whether the method can shrink for the node. A pending `memory` only keeps `qm` from setting the balloon.
-    pub(super) fn can_reclaim(&self) -> bool {
-        matches!(
-            self.no_shrink,
-            None | Some(Reason::NoMethod {
-                why: MethodObstacle::PendingMemory(_)
-            })
-        )
-    }
-
     /// The smallest stop of the method that gives the guest `size`. The present allocation is not rounded.
-    pub(super) fn stop_for(&self, size: Size) -> Size {
+    pub(crate) fn stop_for(&self, size: Size) -> Size {
         let is_new = (size - self.allocation).0.abs() > 1e-6;
-        self.stops
+        self.valid_sizes
             .stop_at_least(if is_new { size + self.overhead() } else { size })
     }
 
     /// The part of the allocation that is not for the guest.
-    pub(super) fn overhead(&self) -> Size {
+    pub(crate) fn overhead(&self) -> Size {
         match self.method {
             Method::Cpulimit => QEMU_THREADS.into(),
             _ => Size::ZERO,
@@ -85,49 +75,49 @@ impl UsableMethod {
     }
 
     /// The size of the next step up.
-    pub(super) fn grain(&self) -> Size {
-        self.stops.step_up(self.allocation)
+    pub(crate) fn grain(&self) -> Size {
+        self.valid_sizes.step_up(self.allocation)
     }
 
     /// The smallest step of the method at any size. Policies compare sizes by this step.
-    pub(super) fn finest_step(&self) -> Size {
-        self.stops.finest_step()
+    pub(crate) fn finest_step(&self) -> Size {
+        self.valid_sizes.finest_step()
     }
 
     /// The size of the next step down.
-    pub(super) fn least_step_down(&self) -> Size {
-        self.stops.step_down(self.allocation)
+    pub(crate) fn least_step_down(&self) -> Size {
+        self.valid_sizes.step_down(self.allocation)
     }
 
     /// The allocation after a scale-up of `extra`. Only DIMMs are rounded down to a stop.
-    pub(super) fn granted(&self, extra: Size) -> Size {
-        match &self.stops {
+    pub(crate) fn granted(&self, extra: Size) -> Size {
+        match &self.valid_sizes {
             Stops::Every(_) => self.allocation + extra,
             Stops::WithGap { .. } | Stops::At { .. } => self
-                .stops
+                .valid_sizes
                 .stop_at_most(self.allocation + extra)
                 .max(self.allocation),
         }
     }
 
     /// The ceiling, if the position of the method must not exceed `most`.
-    pub(super) fn ceiling_within(&self, most: Size) -> Size {
+    pub(crate) fn ceiling_within(&self, most: Size) -> Size {
         let unusable = self.position_for(self.allocation) - self.allocation;
         self.ceiling.min(most - unusable)
     }
 
     /// The allocation that the guest can have without the agent, as a stop of the method.
-    pub(super) fn configured_size(&self, vm: &VmView) -> Size {
+    pub(crate) fn configured_size(&self, vm: &VmView) -> Size {
         let configured = &vm.configured_options;
         let mut size = self.ceiling_within(self.method.configured_limit(configured));
         if self.method.resource() == Resource::Memory {
             size = size.min(configured.most_memory().into());
         }
-        self.stops.stop_at_least(size)
+        self.valid_sizes.stop_at_least(size)
     }
 
     /// The position of the method that gives the VM `allocation`.
-    pub(super) fn position_for(&self, allocation: Size) -> Size {
+    pub(crate) fn position_for(&self, allocation: Size) -> Size {
         match self.method {
             Method::Balloon | Method::Dimm => allocation + self.position - self.allocation,
             // Proxmox VE unplugs the last vCPUs first: those are the ones that the guest does not use.
@@ -145,7 +135,7 @@ impl Methods {
     }
 
     /// Combines a `previous` method with the `present` one. A CPU limit or a balloon moves first, as with `auto`.
-    pub(super) fn with_previous(previous: UsableMethod, present: Option<Self>) -> Self {
+    pub(crate) fn with_previous(previous: UsableMethod, present: Option<Self>) -> Self {
         let moves_first = previous.method.limits_cpu_time() || previous.method.moves_balloon();
         let (first, beyond) = match present.map(|present| present.first) {
             Some(present) if !moves_first => (present, Some(previous)),
@@ -155,19 +145,19 @@ impl Methods {
     }
 
     /// The method that moves first. Its allocation and steps apply to the resource.
-    pub(super) fn first(&self) -> &UsableMethod {
+    pub(crate) fn first(&self) -> &UsableMethod {
         &self.first
     }
 
     /// The largest size that all methods together reach.
-    pub(super) fn ceiling(&self) -> Size {
+    pub(crate) fn ceiling(&self) -> Size {
         let beyond = self.beyond.as_ref().map(|beyond| beyond.ceiling);
         beyond.map_or(self.first.ceiling, |beyond| beyond.max(self.first.ceiling))
     }
 
     /// Keeps all memory of a VM within `max` if the agent moves only the DIMMs. Proxmox VE or a release can give the
     /// guest the memory in the balloon at any time.
-    pub(super) fn within_total_memory(mut self, max: impl FnOnce(&UsableMethod) -> Mib) -> Self {
+    pub(crate) fn within_total_memory(mut self, max: impl FnOnce(&UsableMethod) -> Mib) -> Self {
         let dimms = &mut self.first;
         if dimms.method == Method::Dimm && dimms.position > dimms.allocation {
             let more = Size::from(max(dimms)) - dimms.position;
@@ -182,7 +172,7 @@ impl Methods {
     }
 
     /// The method that moves the VM towards `size`.
-    pub(super) fn method_towards(self, size: Size) -> UsableMethod {
+    pub(crate) fn method_towards(self, size: Size) -> UsableMethod {
         match size > self.first.allocation {
             true => self.method_for_growth().clone(),
             false => self.first,
@@ -190,7 +180,7 @@ impl Methods {
     }
 
     /// The method for the next scale-up.
-    pub(super) fn method_for_growth(&self) -> &UsableMethod {
+    pub(crate) fn method_for_growth(&self) -> &UsableMethod {
         let at_its_end = self.first.allocation > self.first.ceiling - self.first.grain();
         self.beyond
             .as_ref()
@@ -200,7 +190,7 @@ impl Methods {
 }
 
 /// The methods for `resource`. An error says why there is none.
-pub(super) fn usable(
+pub(crate) fn usable(
     resource: Resource,
     vm: &VmView,
     settings: &VmSettings,
@@ -254,7 +244,7 @@ fn fixed(why: FixedBy) -> Reason {
 
 /// `method`, if the VM has it and it can move now. An unknown size is reported first, because it can be the cause of
 /// the obstacle.
-pub(super) fn usable_method(
+pub(crate) fn usable_method(
     vm: &VmView,
     method: Method,
     now: Moment,
@@ -339,7 +329,9 @@ fn above_balloon_minimum(mut dimms: UsableMethod, vm: &VmView) -> UsableMethod {
     let configured = vm.memory.balloon.configured;
     if let Some(least) = configured.filter(|least| Mib::ZERO < *least && *least < all) {
         let in_balloon = dimms.position - dimms.allocation;
-        let lowest = dimms.stops.stop_at_least(Size::from(least) - in_balloon);
+        let lowest = dimms
+            .valid_sizes
+            .stop_at_least(Size::from(least) - in_balloon);
         let spare = (dimms.allocation - lowest).max(Size::ZERO);
         dimms.shrink_at_most = dimms.shrink_at_most.min(spare);
         if spare == Size::ZERO && dimms.no_shrink.is_none() {
@@ -395,7 +387,7 @@ fn measured_method(
         allocation: size(&state.allocation)?,
         position: size(&state.position)?,
         ceiling: state.ceiling.into(),
-        stops: state.stops.clone(),
+        valid_sizes: state.stops.clone(),
         shrink_at_most: at_most(state.shrink_at_most),
         grow_at_most: at_most(state.grow_at_most),
         no_grow: state.no_grow.clone(),

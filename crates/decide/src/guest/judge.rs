@@ -9,18 +9,17 @@ use vm_autoscale_model::{
 
 use super::adjustment::{AdjustmentSizes, is_held_below};
 use super::answer::{PolicyAnswer, STARTS};
-use super::engine::Evaluation;
 use super::failover_fit::{self, LargestFit};
-use super::gates::{self, LOW_READINGS};
 use super::learn::Findings;
-use super::learned::{HandHold, Learned, ReachedCap};
+use super::measure::{self, WITHOUT_CPU_METHOD};
 use super::methods::{Methods, UsableMethod};
-use super::node_memory::{is_set_by_agent, is_starting};
 use super::proposal::Proposal;
 use super::range::Range;
-use super::reclaimed;
-use super::usage::{self, WITHOUT_CPU_METHOD};
-use super::watchdog;
+use super::{Evaluation, live, watchdog};
+use crate::gates::{self, LOW_READINGS};
+use crate::learned::{Learned, ManualEditHold, ReachedCap};
+use crate::readings::{is_set_by_agent, is_starting};
+use crate::tuning::BETWEEN_STEPS;
 
 impl Evaluation<'_> {
     /// The proposal for the `findings` of [`Self::learn`].
@@ -72,9 +71,9 @@ impl Evaluation<'_> {
     /// See [`Verdict::misses_own_size`].
     pub(super) fn misses_own_size(&self, vm: &VmView, verdict: &Verdict) -> bool {
         let is_under_pressure = |method, has| {
-            usage::measure(vm, method, self.now, self.oldest, None).map_or(true, |usage| {
+            measure::measure(vm, method, self.now, self.oldest, None).map_or(true, |usage| {
                 Size::from(usage.least) > has
-                    || usage::ends_shortage(vm, &usage, method, has).is_some()
+                    || measure::ends_shortage(vm, &usage, method, has).is_some()
             })
         };
         let methods = vm
@@ -103,8 +102,8 @@ impl Evaluation<'_> {
         }
         let has = Cores::whole(vm.cpu.vcpus.get()?);
         let max = Limits::new(self.vm_settings(), &vm.configured_options).cpu_max;
-        let usage = usage::measure(vm, WITHOUT_CPU_METHOD, self.now, self.oldest, None).ok()?;
-        let wants = usage::ends_shortage(vm, &usage, WITHOUT_CPU_METHOD, has.into())?;
+        let usage = measure::measure(vm, WITHOUT_CPU_METHOD, self.now, self.oldest, None).ok()?;
+        let wants = measure::ends_shortage(vm, &usage, WITHOUT_CPU_METHOD, has.into())?;
         (has >= max).then(|| Reason::AtMax {
             max: Amount::Cpu(max),
             wants: Amount::vcpus(wants.0.ceil() as u32),
@@ -123,13 +122,13 @@ impl Evaluation<'_> {
     ) -> Proposal {
         let resource = proposal.verdict.resource;
         let first = methods.first();
-        let rests_at =
+        let resting_size =
             (proposal.verdict.max).and_then(|max| self.resting_size(vm, first, max.into()));
-        proposal.rests_at = rests_at;
-        let at_rest = rests_at.and_then(|size| self.reason_at_rest(vm, first, size, &answer));
+        proposal.resting_size = resting_size;
+        let at_rest = resting_size.and_then(|size| self.reason_at_rest(vm, first, size, &answer));
         // The policy does not take the guest below its resting size.
-        let least = rests_at.map_or(Size::ZERO, |size| size.min(first.allocation));
-        if rests_at.is_some() {
+        let least = resting_size.map_or(Size::ZERO, |size| size.min(first.allocation));
+        if resting_size.is_some() {
             answer.limit_next_shrink(first, least, None);
         }
         let outlook = answer.outlook.take();
@@ -148,8 +147,9 @@ impl Evaluation<'_> {
         // The policy knows only the lowest minimum of the schedule, and the present one can need the second method.
         let min = proposal.verdict.min.map_or(Size::ZERO, Size::from);
         let highest = methods.ceiling();
-        let wish = answer.wish.map(|(size, _)| size);
-        let method = methods.method_towards(answer.wanted.max(min).max(wish.unwrap_or_default()));
+        let from_spare = answer.from_spare.map(|(size, _)| size);
+        let method =
+            methods.method_towards(answer.wanted.max(min).max(from_spare.unwrap_or_default()));
         proposal.verdict.method = Some(method.method);
         proposal.verdict.wanted = Some(method.amount(answer.wanted.max(least)));
         if resource == Resource::Memory && method.grows_to(method.configured_size(vm)) {
@@ -158,7 +158,7 @@ impl Evaluation<'_> {
             let least = (need + gates::memory_margin(need)).max(watchdog::least_size(vm, need));
             let calm = Size::from(least + gates::memory_margin(need)).max(answer.for_rise);
             proposal.needed =
-                (method.stops.stop_at_least(calm) - method.allocation).max(Size::ZERO);
+                (method.valid_sizes.stop_at_least(calm) - method.allocation).max(Size::ZERO);
         }
         let range = Range::for_change(&self.limits(vm, &method), &method, highest);
         let to = wanted_stop(vm, &method, &range, &answer).max(least);
@@ -169,7 +169,9 @@ impl Evaluation<'_> {
                     under_pressure || matches!(reason.cause(), Reason::OutsideLimits { .. });
                 proposal.target = Some((method.clone(), to));
                 if method.grows_to(to) {
-                    let size = rests_at.filter(|_| method.method.moves_balloon()).or(wish);
+                    let size = resting_size
+                        .filter(|_| method.method.moves_balloon())
+                        .or(from_spare);
                     let sizes = (to, size.map(|size| size.min(range.top)));
                     proposal.adjustment = self.adjustment_in_rise(vm, &method, sizes, learned);
                 }
@@ -202,7 +204,7 @@ impl Evaluation<'_> {
         // Idle memory is reclaimed only after consecutive readings have shown it. If the node's buffer is used up, one
         // reading is enough for a VM that is starting, or whose size the agent has already set.
         if let Some(adjustment) = &mut proposal.adjustment {
-            proposal.reclaimable_reading = adjustment.gives.then_some(read);
+            proposal.reclaimable_reading = adjustment.can_shrink.then_some(read);
             let calm = state.calm.after(proposal.reclaimable_reading);
             let continues =
                 self.is_buffer_gone(resource) && (is_set_by_agent(vm) || is_starting(vm));
@@ -219,11 +221,11 @@ impl Evaluation<'_> {
         &self,
         vm: &VmView,
         method: &UsableMethod,
-        rests_at: Size,
+        resting_size: Size,
         answer: &PolicyAnswer,
     ) -> Option<Reason> {
-        if is_held_below(vm, method, rests_at) {
-            let original = method.amount(rests_at);
+        if is_held_below(vm, method, resting_size) {
+            let original = method.amount(resting_size);
             return Some(Reason::Reclaimable { original });
         }
         let has_excess = method.shrinks_to(answer.wanted)
@@ -233,7 +235,7 @@ impl Evaluation<'_> {
                 .is_some_and(|next| next.shrink.is_some());
         let frees_memory =
             (method.method.resource(), vm.kind()) == (Resource::Memory, GuestKind::Qemu);
-        (has_excess && !method.shrinks_to(rests_at)).then(|| Reason::KeepsSize {
+        (has_excess && !method.shrinks_to(resting_size)).then(|| Reason::KeepsSize {
             size: method.amount(method.allocation),
             free: (self.snapshot.host.memory_available.get())
                 .filter(|_| frees_memory)
@@ -278,13 +280,43 @@ impl Evaluation<'_> {
         if low.after(Some(answer.read)).readings < LOW_READINGS {
             return Err(Reason::FirstLowReading);
         }
-        let (cooldown, watch) = (
-            self.vm_settings().cooldown.down,
-            self.watch_end(vm, resource, learned),
-        );
-        let to = self.shrink(vm, method, to, cooldown, watch, learned)?;
+        let to = if answer.reason == Reason::UnusedAfterRise {
+            self.take_back_advance(vm, method, to, learned)?
+        } else {
+            self.shrink(
+                vm,
+                method,
+                to,
+                self.vm_settings().cooldown.down,
+                self.watch_end(vm, resource, learned),
+                learned,
+            )?
+        };
         let reason = range.out_of_range_reason(method, &self.current);
         Ok((to, reason.unwrap_or(answer.reason)))
+    }
+
+    /// Limits the shrink to `to` that takes back the memory which a rise has not used. The guest has had that size until minutes ago, so
+    /// it is not watched first, and a balloon gets there in one change.
+    fn take_back_advance(
+        &self,
+        vm: &VmView,
+        method: &UsableMethod,
+        to: Size,
+        learned: &Learned,
+    ) -> Result<Size, Reason> {
+        let mut method = method.clone();
+        if method.method.moves_balloon() {
+            method.shrink_at_most = Size::INFINITE;
+        }
+        self.shrink(
+            vm,
+            &method,
+            to,
+            self.vm_settings().cooldown.down.min(BETWEEN_STEPS),
+            None,
+            learned,
+        )
     }
 
     /// Evaluates a scale-up to `to`: a value that an admin set by hand, the VM's budget, and the obstacles of this moment.
@@ -300,8 +332,8 @@ impl Evaluation<'_> {
         let resource = method.method.resource();
         let is_under_pressure = answer.under_pressure || answer.follows_kill;
         // Only a shortage overrides a cut that an admin made by hand recently; the minimum does not.
-        let forbids = |hold: HandHold| !is_under_pressure && hold.forbids(true);
-        if let Some(hold) = learned.hand_hold(vm.id, resource, self.now, forbids) {
+        let forbids = |hold: ManualEditHold| !is_under_pressure && hold.forbids(true);
+        if let Some(hold) = learned.manual_edit_hold(vm.id, resource, self.now, forbids) {
             return Err(hold.reason(resource));
         }
         // After its budget is used up, a VM grows only to its minimum. The memory of a guest with a shortage still grows,
@@ -324,7 +356,7 @@ impl Evaluation<'_> {
             .min(range.top);
         let least = last
             .as_ref()
-            .map_or(to, |_| method.stops.stop_at_most(configured_size));
+            .map_or(to, |_| method.valid_sizes.stop_at_most(configured_size));
 
         // A VM below its minimum does not wait for the cooldown.
         let enters = range.out_of_range_reason(method, &self.current);
@@ -363,29 +395,58 @@ impl Evaluation<'_> {
         if let Some(reason) = &method.no_grow {
             return Err(reason.clone());
         }
-        // A guest gets its reclaimed memory back first, in a change of its own.
-        let returned_at = reclaimed::returned_at(vm, method, self.snapshot);
-        let to = to.min(returned_at.unwrap_or(to));
-        if returned_at.is_some() {
-            reclaimed::check_return(
-                (vm, method),
-                (to, at_once),
-                self.snapshot,
-                learned,
-                self.now,
-            )?;
+        let to = if method.method == live::memory_method(vm) {
+            self.limit_live_growth(vm, method, to, at_once, learned)?
         } else {
             self.check_obstacles(vm, method, true, learned)?;
             // The cooldown prevents flapping. It does not apply to a VM that is under pressure.
             if !at_once {
                 self.check_cooldown(vm, method, true, self.vm_settings().cooldown.up, learned)?;
             }
-        }
+            to
+        };
         let has = method.allocation;
         let to = self.limit_to_failover_fit(vm, method, to)?;
         let to = limit_to_numa_nodes(vm, method, to)?;
-        let most = method.stops.stop_at_most(has + method.grow_at_most);
-        Ok(to.min(most.max(method.stops.stop_at_least(has + method.grain()))))
+        let most = method.valid_sizes.stop_at_most(has + method.grow_at_most);
+        Ok(to.min(most.max(method.valid_sizes.stop_at_least(has + method.grain()))))
+    }
+
+    /// Limits a scale-up to `to` that needs no command. If something forbids a size above the configured one, the guest still gets its
+    /// reclaimed memory back.
+    fn limit_live_growth(
+        &self,
+        vm: &VmView,
+        method: &UsableMethod,
+        to: Size,
+        at_once: bool,
+        learned: &Learned,
+    ) -> Result<Size, Reason> {
+        let state = learned.state(vm.id, Resource::Memory);
+        let above_configured = || {
+            live::check_growth(vm, self.snapshot)?;
+            self.check_backoff(vm, method, true, learned)?;
+            if at_once {
+                return Ok(());
+            }
+            // The cooldown prevents flapping, but the scale-ups of one rise follow each other at once.
+            let rises = state.rise.ahead() >= method.grain();
+            let cooldown = if rises {
+                Duration::ZERO
+            } else {
+                self.vm_settings().cooldown.up
+            };
+            self.check_cooldown(vm, method, true, cooldown, learned)
+        };
+        let configured = live::known_configured_size(vm, method, self.snapshot)
+            .filter(|size| method.grows_to(*size));
+        let to = match configured {
+            Some(size) if to <= size => to,
+            Some(size) => above_configured().map_or(size, |()| to),
+            None => above_configured().map(|()| to)?,
+        };
+        live::check_raise(vm, method, (to, at_once), state, self.snapshot, self.now)?;
+        Ok(to)
     }
 
     /// Checks the cooldown and the caps on changes.
@@ -432,7 +493,7 @@ impl Evaluation<'_> {
                 Err(_) if method.grows_to(owed) => return Ok(owed),
                 Err(unknown) => return Err(unknown),
             };
-        let to = to.min(method.stops.stop_at_most(most)).max(owed);
+        let to = to.min(method.valid_sizes.stop_at_most(most)).max(owed);
         if !method.grows_to(to) {
             return Err(Reason::NoFailoverFit {
                 most: method.amount(most),
@@ -491,10 +552,10 @@ impl Evaluation<'_> {
         self.check_holds(vm, method, cooldown, watch_end, learned)?;
 
         let least = method.allocation - method.shrink_at_most;
-        let mut to = to.max(method.stops.stop_at_least(least));
+        let mut to = to.max(method.valid_sizes.stop_at_least(least));
         if resource == Resource::Memory {
             let floor = self.memory_floor(vm)?;
-            to = to.max(method.stops.stop_at_least(floor.into()));
+            to = to.max(method.valid_sizes.stop_at_least(floor.into()));
             if !method.shrinks_to(to) {
                 return Err(Reason::KeepsMargin { floor });
             }
@@ -512,8 +573,8 @@ impl Evaluation<'_> {
         learned: &Learned,
     ) -> Result<(), Reason> {
         let resource = method.method.resource();
-        let forbids = |hold: HandHold| hold.forbids(false);
-        if let Some(hold) = learned.hand_hold(vm.id, resource, self.now, forbids) {
+        let forbids = |hold: ManualEditHold| hold.forbids(false);
+        if let Some(hold) = learned.manual_edit_hold(vm.id, resource, self.now, forbids) {
             return Err(hold.reason(resource));
         }
         if let (Resource::Memory, Some(until)) =
@@ -588,7 +649,7 @@ fn wanted_stop(vm: &VmView, method: &UsableMethod, range: &Range, answer: &Polic
     let to = match answer.reason {
         // The sizes in the question to a program include the overhead of the method, and so does its answer.
         Reason::AskedByProgram { .. } => method
-            .stops
+            .valid_sizes
             .stop_at_least(answer.wanted)
             .clamp(range.bottom, range.top),
         _ => range.stop_for(method, answer.wanted),
@@ -596,8 +657,8 @@ fn wanted_stop(vm: &VmView, method: &UsableMethod, range: &Range, answer: &Polic
     if to >= has {
         return to;
     }
-    let need = usage::current_usage(vm, method.method).max(answer.need);
-    to.max(method.stops.stop_at_least(need).min(has))
+    let need = measure::current_usage(vm, method.method).max(answer.need);
+    to.max(method.valid_sizes.stop_at_least(need).min(has))
 }
 
 /// The reason for a VM that keeps its size although the policy wants a slightly different one, or the range allows no more.
@@ -619,8 +680,8 @@ fn reason_to_keep(
             | Reason::NoMemoryForCache
             | Reason::InPlaceOfProgram { .. }),
         ) => reason,
-        (Reason::Fits, _) => usage::one_busy_thread(vm, method)
-            .or_else(|| usage::unconfirmed_need(vm, method))
+        (Reason::Fits, _) => measure::one_busy_thread(vm, method)
+            .or_else(|| measure::unconfirmed_need(vm, method))
             .unwrap_or(Reason::Fits),
         (reason, _) => reason,
     }
@@ -641,7 +702,7 @@ fn limit_to_numa_nodes(vm: &VmView, method: &UsableMethod, to: Size) -> Result<S
     };
     let to = to.min(
         method
-            .stops
+            .valid_sizes
             .stop_at_most(method.allocation + Size::from(free)),
     );
     if !method.grows_to(to) {

@@ -7,12 +7,12 @@ use vm_autoscale_model::{
     VmView,
 };
 
-use super::balance::{self, Party};
+use super::balance::{self, GuestTarget};
+use super::capacity::{Capacity, merge};
 use super::division::Division;
-use super::node_capacity::{
-    Capacity, Demand, Grant, Request, merge, pending_growth, pending_release, running, unselected,
-};
-use super::proposal::{self, Proposal};
+use crate::guest::proposal::{self, Proposal};
+use crate::guest::request::{Demand, Grant, Request};
+use crate::readings::{pending_growth, pending_release, running, unselected};
 
 /// The CPU under the limits of the node.
 struct CpuCapacity {
@@ -25,7 +25,7 @@ struct CpuCapacity {
 }
 
 /// Grants the `proposals` for CPU. If some are refused, reclaims idle vCPUs for them; otherwise returns spare vCPUs.
-pub(super) fn apply(proposals: &mut [&mut Proposal], snapshot: &Snapshot, limits: &HostLimits) {
+pub(crate) fn apply(proposals: &mut [&mut Proposal], snapshot: &Snapshot, limits: &HostLimits) {
     let mut cpu = match CpuCapacity::new(snapshot, limits) {
         Ok(cpu) => cpu,
         Err(why) => return proposal::refuse_all(proposals, &Reason::Unmeasured { why }),
@@ -38,11 +38,11 @@ pub(super) fn apply(proposals: &mut [&mut Proposal], snapshot: &Snapshot, limits
     } else {
         // vCPUs that were reclaimed for a waiting VM are not spare.
         let spare = cpu.capacity.left - cpu.capacity.hysteresis * 2.0;
-        let mut vms = balance::parties(proposals);
-        let lacks = |vm: &Party<'_>| {
+        let mut vms = balance::targets(proposals);
+        let lacks = |vm: &GuestTarget<'_>| {
             (
                 Reverse(vm.proposal.priority),
-                vm.adjustment.grows_to.unwrap_or(vm.has) - vm.has,
+                vm.adjustment.grows_to.unwrap_or(vm.current) - vm.current,
             )
         };
         let division = Division::new(spare, vms.iter().map(lacks));
@@ -116,14 +116,14 @@ impl CpuCapacity {
                 true => Size::ZERO,
                 false => self.capacity.hysteresis,
             };
-            let mut donors = balance::parties(proposals);
+            let mut donors = balance::targets(proposals);
             donors.retain(|vm| {
                 vm.proposal.priority <= priority && vm.adjustment.shrinks_to.is_some()
             });
-            let part = |vm: &Party<'_>| {
+            let part = |vm: &GuestTarget<'_>| {
                 (
                     vm.proposal.priority,
-                    (vm.has - vm.adjustment.keeps).max(Size::ZERO),
+                    (vm.current - vm.adjustment.peak_size).max(Size::ZERO),
                 )
             };
             let unused: Size = donors.iter().map(|vm| part(vm).1).sum();
@@ -133,8 +133,10 @@ impl CpuCapacity {
             let amount = wanted + hysteresis - free;
             let division = Division::new(amount, donors.iter().map(part));
             for vm in &mut donors {
-                (vm.target, vm.least) =
-                    (vm.has - division.share_of(&[part(vm)]), vm.adjustment.keeps);
+                (vm.target, vm.least) = (
+                    vm.current - division.share_of(&[part(vm)]),
+                    vm.adjustment.peak_size,
+                );
             }
             free += balance::reclaim(&mut donors, amount, ReclaimCause::CpuOvercommit);
             // The next request must not count on the same capacity.

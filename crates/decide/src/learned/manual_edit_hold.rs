@@ -6,11 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use vm_autoscale_model::{ByHand, Moment, Reason, Resource, Size, SizeOption, VmId, VmView};
 
-use super::{Learned, position};
+use super::Learned;
+use crate::readings::position;
 
 /// A hold on a method that an admin moved by hand.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub(crate) struct HandHold {
+pub(crate) struct ManualEditHold {
     /// The value that the admin set.
     value: Size,
     /// Whether the admin raised the value. `None` for `shares`, which has no direction: then both directions are held.
@@ -21,7 +22,7 @@ pub(crate) struct HandHold {
     span_ms: u64,
 }
 
-impl HandHold {
+impl ManualEditHold {
     /// Whether the hold forbids a scale-up (`up`) or a shrink.
     pub(crate) fn forbids(self, up: bool) -> bool {
         self.up != Some(up)
@@ -47,7 +48,7 @@ impl Learned {
         let method = change.option.method_of(vm.kind());
         let resource = method.resource();
         let (from, to) = (SizeOption::rank(change.from), SizeOption::rank(change.to));
-        let held = HandHold {
+        let held = ManualEditHold {
             value: position(vm, method).map_or(Size::ZERO, Size::from),
             up: (change.option != SizeOption::Shares).then_some(to > from),
             at: now,
@@ -61,13 +62,13 @@ impl Learned {
     }
 
     /// A hold that applies to `resource` of `vm` at `now` and that `counts` accepts. No method reverses a change by hand.
-    pub(crate) fn hand_hold(
+    pub(crate) fn manual_edit_hold(
         &self,
         vm: VmId,
         resource: Resource,
         now: Moment,
-        counts: impl Fn(HandHold) -> bool,
-    ) -> Option<HandHold> {
+        counts: impl Fn(ManualEditHold) -> bool,
+    ) -> Option<ManualEditHold> {
         let holds = self.vms.get(&vm)?.holds.iter();
         let mut holds = holds.filter(|(method, _)| method.resource() == resource);
         holds.find_map(|(_, hold)| (hold.until() > now && counts(*hold)).then_some(*hold))

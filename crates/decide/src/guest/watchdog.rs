@@ -3,17 +3,15 @@
 //! With `deflate-on-oom`, the guest's `MemTotal` includes the balloon. earlyoom ends programs when less than a tenth of
 //! that total is available, long before the kernel takes memory from the balloon.
 
+use crate::tuning::EARLYOOM_LEAD;
 use vm_autoscale_model::{Mib, VmView};
 
-/// The memory beyond the tenth, which gives a scale-up the time to arrive.
-const LEAD: Mib = Mib(256);
-
 /// The smallest size at which that daemon kills nothing in a guest with this `need`; zero if the total excludes the balloon.
-pub(super) fn least_size(vm: &VmView, need: Mib) -> Mib {
+pub(crate) fn least_size(vm: &VmView, need: Mib) -> Mib {
     if !vm.memory.balloon.deflates_on_oom {
         return Mib::ZERO;
     }
     let total = vm.memory.ceiling.get().unwrap_or(vm.memory.configured);
     let total = vm.memory.usable(total);
-    (need + Mib(total.0 / 10) + LEAD).min(total)
+    (need + Mib(total.0 / 10) + EARLYOOM_LEAD).min(total)
 }

@@ -8,43 +8,31 @@
 //!
 //! Guests can take some uncounted memory at any time: an unmanaged VM the rest of its size, and Windows its whole balloon
 //! at the next boot. The agent reclaims nothing to cover that memory, but does not offer it for starts or permanent sizes
-//! either.
+//! either. The same holds for the ceiling of a VM with `deflate-on-oom`, which no other guest gets for its growth.
 
 use std::collections::BTreeMap;
 
 use vm_autoscale_model::{
-    AutoBallooned, GuestKind, HostLimits, MakeRoomRequest, MemoryAccount, Method, Mib, Missing,
-    Moment, Power, Reading, ReclaimCause, Resource, RunPhase, Size, Snapshot, VmId, VmView,
+    AutoBallooned, HostLimits, MakeRoomRequest, MemoryAccount, MemoryDemand, Method, Mib, Missing,
+    Moment, Reading, ReclaimCause, Resource, Size, Snapshot, VmId, VmView,
 };
 
-use super::failover::BALLOON_FREES;
-use super::learned::Learned;
-use super::memory_trace::MemoryTrace;
-use super::node_capacity::{
-    pending_growth, pending_release, remaining_changes, running, unselected,
+use crate::guest::NodePressure;
+use crate::learned::{BalloonState, Learned};
+use crate::readings::{
+    is_starting, pending_growth, pending_release, remaining_changes, running, unselected,
 };
-
-/// The size of the buffer as a fraction of the node, and its range.
-const BUFFER: f64 = 0.04;
-const BUFFER_RANGE: (Mib, Mib) = (Mib::gib(1), Mib::gib(16));
-/// With this fraction of the node available, swapping and stalls come from a container at its own limit.
-const CLEARLY_AVAILABLE: f64 = 0.2;
-
-/// The fraction of its untouched memory that a starting VM fills at 400 MiB a second, while its balloon takes 200.
-const FILLS_BEFORE_BALLOON: f64 = 2.0 / 3.0;
-
-/// The memory that one balloon frees in the 20 seconds in which a starting VM fills 8 GiB.
-const FREED_DURING_START: Size = Size(BALLOON_FREES * 20.0);
+use crate::tuning::{BUFFER, BUFFER_RANGE, CLEARLY_AVAILABLE, FREED_DURING_START, SLACK};
 
 /// The memory of the node in this tick. Free amounts are above the reserve, and negative below it.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct NodeMemory {
-    pub(super) total: Size,
+pub(crate) struct NodeMemory {
+    pub(crate) total: Size,
     /// The memory that the node has for its VMs, and the sum of their configured sizes.
-    pub(super) capacity: Size,
-    pub(super) configured: Size,
+    pub(crate) capacity: Size,
+    pub(crate) configured: Size,
     /// The available memory, without the scale-ups that are running.
-    pub(super) available: Size,
+    pub(crate) available: Size,
     /// The memory that would be free if each guest occupied all that the table above counts for it.
     free: Size,
     /// The counted memory for which the agent reclaims nothing, because a reading is doubtful or `memory_overcommit` allows it.
@@ -53,34 +41,38 @@ pub(super) struct NodeMemory {
     rounding: Size,
     /// The memory that unmanaged VMs, and Windows at its next boot, can take without asking.
     of_others: Size,
-    pub(super) of_windows: Size,
+    pub(crate) of_windows: Size,
     /// The memory that `max_memory` and `memory_overcommit` leave.
     under_limits: Size,
     /// The commitments beyond the node's memory that `memory_overcommit` allows.
     overcommit: Size,
     /// The memory that guests may use but do not occupy yet.
-    pub(super) untouched: Size,
+    pub(crate) untouched: Size,
     /// The memory that `make-room` holds.
-    pub(super) requested: Size,
+    pub(crate) requested: Size,
     /// The same plus the memory that starting VMs have not touched yet.
     starting: Size,
     /// See [`MemoryAccount`].
     sizes: BTreeMap<VmId, Mib>,
     shrinking: BTreeMap<VmId, Mib>,
     just_stopped: Mib,
+    peaks: BTreeMap<VmId, Mib>,
+    stopped: BTreeMap<VmId, Mib>,
     /// The reason why `untouched` is incomplete.
-    pub(super) unknown: Option<Missing>,
+    pub(crate) unknown: Option<Missing>,
     /// The memory that the running shrinks will free.
-    pub(super) being_freed: Size,
+    pub(crate) being_freed: Size,
     /// The memory that is kept free, so that a VM gets reclaimed memory back without waiting for another VM to shrink. It
     /// grows with the overcommitment of the node.
-    pub(super) buffer: Size,
+    pub(crate) buffer: Size,
     usual_buffer: Size,
     /// The rest of the usual buffer, the last of the ARC, and pvestatd's target. No guest goes below its configured size for it.
-    pub(super) set_aside: Size,
-    /// The memory above its `balloon` that pvestatd would give each auto-ballooned VM without the agent. `None` unless
-    /// such a VM did not opt in.
-    pub(super) pvestatd_share: Option<Size>,
+    pub(crate) set_aside: Size,
+    /// See [`NodePressure::pvestatd_share`].
+    pvestatd_share: Option<Size>,
+    /// The further memory that the node's usage is expected to take if it goes on rising, or that starting VMs can touch before a
+    /// balloon has freed any.
+    expected_rise: Size,
     /// Why the node is low on memory, apart from refused scale-ups.
     cause: ReclaimCause,
 }
@@ -129,10 +121,11 @@ impl Managed {
         }
     }
 
-    fn add_vm(&mut self, vm: &VmView, trace: &MemoryTrace, now: Moment) {
+    fn add_vm(&mut self, vm: &VmView, balloon: &BalloonState, now: Moment) {
         let memory = &vm.memory;
-        let sizes = trace.size_and_target(vm, now);
-        let (has, target) = sizes.unwrap_or((memory.configured.into(), memory.configured.into()));
+        let sizes = balloon.size_and_target(vm, now);
+        let (current, target) =
+            sizes.unwrap_or((memory.configured.into(), memory.configured.into()));
         let target = target + remaining_changes(vm, Method::plugs_dimms).sum();
         let resident = if memory.pinned {
             Some(memory.configured)
@@ -140,7 +133,7 @@ impl Managed {
             memory.resident.get()
         };
         let occupied = Size::from(resident.unwrap_or_default());
-        let untouched = (has.max(target) - occupied).max(Size::ZERO);
+        let untouched = (current.max(target) - occupied).max(Size::ZERO);
         let configured = Size::from(vm.configured_options.most_memory());
         let reclaimed = (configured - target).max(Size::ZERO);
 
@@ -151,20 +144,20 @@ impl Managed {
             self.unmeasured += untouched;
         } else if is_starting(vm) {
             self.starting += untouched;
-            self.overshoot += (occupied + untouched * FILLS_BEFORE_BALLOON - target)
-                .min(has - target)
+            self.overshoot += (occupied + untouched * MemoryDemand::FILLS_BEFORE_BALLOON - target)
+                .min(current - target)
                 .max(Size::ZERO);
         }
-        self.growing += (target - has).max(Size::ZERO);
-        self.being_freed += (has - target).max(Size::ZERO);
-        self.freed_late += (occupied.min(has) - target - FREED_DURING_START).max(Size::ZERO);
+        self.growing += (target - current).max(Size::ZERO);
+        self.being_freed += (current - target).max(Size::ZERO);
+        self.freed_late += (occupied.min(current) - target - FREED_DURING_START).max(Size::ZERO);
         self.below_configured += configured - target;
         let in_file = memory.balloon.configured.unwrap_or_default();
         self.below_file += (Size::from(in_file) - occupied - untouched).max(Size::ZERO);
         if memory.balloon.deflates_on_oom {
             self.deflatable = self.deflatable.max(reclaimed);
         }
-        if target < has {
+        if target < current {
             self.shrinking.insert(vm.id, target.to_mib());
         }
         self.configured += configured;
@@ -178,7 +171,7 @@ impl Managed {
                 Some(container) => sum.add_container(vm, container.growth_capacity.into()),
                 // A VM with an unreadable configuration counts with those that are not managed.
                 None if vm.unreadable.is_some() => {}
-                None => sum.add_vm(vm, &learned.state(vm.id, Resource::Memory).trace, now),
+                None => sum.add_vm(vm, &learned.state(vm.id, Resource::Memory).balloon, now),
             }
         }
         sum
@@ -187,15 +180,15 @@ impl Managed {
 
 impl NodeMemory {
     /// An error says why the available memory is unknown.
-    pub(super) fn new(
+    pub(crate) fn new(
         snapshot: &Snapshot,
         limits: &HostLimits,
         learned: &mut Learned,
         now: Moment,
     ) -> Result<Self, Missing> {
         let (host, demand) = (&snapshot.host, &snapshot.host.demand);
-        let reported = match &host.memory_available {
-            Reading::Known { value, .. } => Size::from(*value),
+        let (reported, read) = match &host.memory_available {
+            Reading::Known { value, at, .. } => (Size::from(*value), *at),
             Reading::Unknown(why) => return Err(Missing::NodeMemory(why.clone())),
         };
         let (total, reserve) = (Size::from(host.memory_total), limits.reserve_memory.into());
@@ -238,6 +231,7 @@ impl NodeMemory {
         let most_committed = (limits.memory_overcommit).map_or(Size::INFINITE, |r| r.times(most));
         let overcommit = (most_committed - most).max(Size::ZERO);
         let used = total - reported;
+        learned.node_usage.record(used, read);
 
         // The node and its guests are not read at the same instant, so memory that a VM is touching can count twice. A loss
         // of the memory for managed VMs therefore causes a shrink only when the next tick confirms it.
@@ -260,11 +254,11 @@ impl NodeMemory {
         let for_arc = arc.min(usual_buffer);
 
         let full_buffer = usual_buffer + usual_buffer.min(managed.deflatable) + for_arc;
-        let lacks = below_configured - free - tolerated - managed.being_freed;
+        let lacks = below_configured + managed.overshoot - free - tolerated - managed.being_freed;
         // One long shrink is too slow for starting VMs, so more balloons must move at once.
         let in_time = reported - reserve + managed.being_freed - managed.freed_late;
         let too_late = (starting - requested - in_time).clamp(Size::ZERO, managed.freed_late);
-        let (buffer, rounding) = match lacks - usual_buffer * 0.25 {
+        let (buffer, rounding) = match lacks - usual_buffer * SLACK {
             // If the node is swapping, the memory that it reports as free cannot be relied on.
             _ if is_strained => (
                 usual_buffer + (free + tolerated).max(Size::ZERO),
@@ -277,13 +271,25 @@ impl NodeMemory {
             _ if requested > Size::ZERO => (Size::ZERO, Size::ZERO),
             _ => (Size::ZERO, lacks.max(Size::ZERO)),
         };
-        let cause = match free < usual_buffer {
-            _ if is_strained => ReclaimCause::Swapping,
-            true if starting > Size::ZERO => ReclaimCause::Start,
-            false if for_pvestatd > for_arc => ReclaimCause::AutoBallooning,
-            false if for_arc > Size::ZERO => ReclaimCause::Arc,
-            _ => ReclaimCause::Buffer,
+        let is_low = free < usual_buffer;
+        let cause = if is_strained {
+            ReclaimCause::Swapping
+        } else if is_low && starting > Size::ZERO {
+            ReclaimCause::Start
+        } else if !is_low && for_pvestatd > for_arc {
+            ReclaimCause::AutoBallooning
+        } else if !is_low && for_arc > Size::ZERO {
+            ReclaimCause::Arc
+        } else {
+            ReclaimCause::Buffer
         };
+
+        let peaks = peaks(snapshot);
+        let stopped = demand
+            .starts
+            .iter()
+            .filter(|(vm, _)| !peaks.contains_key(vm));
+        let stopped = stopped.map(|(vm, start)| (*vm, start.size)).collect();
 
         Ok(Self {
             total,
@@ -301,6 +307,12 @@ impl NodeMemory {
             untouched: counted + of_others,
             requested,
             starting,
+            peaks,
+            stopped,
+            expected_rise: learned
+                .node_usage
+                .ahead()
+                .max((starting - requested).min(FREED_DURING_START)),
             just_stopped: learned.stops.record(&sizes, now),
             sizes,
             shrinking: managed.shrinking,
@@ -316,12 +328,12 @@ impl NodeMemory {
     }
 
     /// The deficit that is tolerated without reclaiming memory.
-    pub(super) fn slack(&self) -> Size {
-        self.usual_buffer * 0.25
+    pub(crate) fn slack(&self) -> Size {
+        self.usual_buffer * SLACK
     }
 
     /// The memory that the agent can return to guests now.
-    pub(super) fn spare(&self) -> Size {
+    pub(crate) fn spare(&self) -> Size {
         let spare = (self.free + self.rounding).min(self.available + self.rounding);
         self.unknown
             .as_ref()
@@ -329,29 +341,36 @@ impl NodeMemory {
     }
 
     /// The free memory that decides whether guests must shrink.
-    pub(super) fn free_after_shrinks(&self) -> Size {
+    pub(crate) fn free_after_shrinks(&self) -> Size {
         self.free + self.rounding + self.tolerated + self.being_freed
     }
 
     /// Whether so little is free that the next need can be refused.
-    pub(super) fn is_buffer_gone(&self) -> bool {
+    pub(crate) fn is_buffer_gone(&self) -> bool {
         self.cause == ReclaimCause::Swapping
-            || self.free_after_shrinks() - self.being_freed < self.buffer * 0.25
+            || self.free_after_shrinks() - self.being_freed < self.buffer * SLACK
     }
 
-    /// Whether running guests need the memory that others use above their configured sizes. Reclaiming it risks an OOM
-    /// kill, which neither `make-room` nor swapping justifies.
-    pub(super) fn takes_used_memory(&self) -> bool {
-        self.requested == Size::ZERO && self.cause != ReclaimCause::Swapping
+    /// What the evaluation of a guest needs to know.
+    pub(crate) fn pressure(&self) -> NodePressure {
+        NodePressure {
+            is_buffer_gone: self.is_buffer_gone(),
+            is_below_reserve: self.available < Size::ZERO,
+            // Neither `make-room` nor swapping justifies the risk of an OOM kill.
+            claims_used_memory: self.requested == Size::ZERO
+                && self.cause != ReclaimCause::Swapping,
+            is_running_out: self.available < self.expected_rise,
+            pvestatd_share: self.pvestatd_share,
+        }
     }
 
     /// The memory that no guest can take without asking.
-    pub(super) fn uncommitted(&self) -> Size {
+    pub(crate) fn uncommitted(&self) -> Size {
         self.spare() - self.rounding - self.of_others - self.of_windows
     }
 
     /// The account for commands. An error names the reading that is missing for it.
-    pub(super) fn into_account(self) -> Result<MemoryAccount, Missing> {
+    pub(crate) fn into_account(self) -> Result<MemoryAccount, Missing> {
         let free = self.uncommitted();
         let (vms, unoccupied) = (self.sizes, self.available - self.starting);
         self.unknown.map_or(
@@ -361,39 +380,50 @@ impl NodeMemory {
                 vms,
                 shrinking: self.shrinking,
                 just_stopped: self.just_stopped,
+                capacity: self.capacity,
+                peaks: self.peaks,
+                stopped: self.stopped,
             }),
             Err,
         )
     }
 
     /// The memory for scale-ups above the configured size, if `owed` must stay free for other guests.
-    pub(super) fn for_extra(&self, owed: Size) -> Size {
+    pub(crate) fn for_extra(&self, owed: Size) -> Size {
         let free = (self.free - self.of_others + self.overcommit).min(self.available);
-        let kept = self.buffer + self.set_aside + owed;
+        // A VM that has only just stopped may be in a power cycle.
+        let kept = self.buffer + self.set_aside + owed + self.just_stopped.into();
         (free - kept).min(free).min(self.under_limits)
     }
 
     /// Subtracts a scale-up from all free amounts.
-    pub(super) fn hand_out(&mut self, amount: Size) {
+    pub(crate) fn hand_out(&mut self, amount: Size) {
         self.available -= amount;
         self.free -= amount;
         self.under_limits -= amount;
     }
 
     /// Why the node is low on memory, if it has `refused` this much to guests.
-    pub(super) fn cause(&self, refused: Size) -> ReclaimCause {
-        match refused > Size::ZERO {
-            true => ReclaimCause::Growth,
-            false => self.cause,
+    pub(crate) fn cause(&self, refused: Size) -> ReclaimCause {
+        if refused > Size::ZERO {
+            ReclaimCause::Growth
+        } else {
+            self.cause
         }
     }
 }
 
-/// Whether a running VM has just started or migrated in.
-pub(super) fn is_starting(vm: &VmView) -> bool {
-    vm.uptime
-        .get()
-        .is_some_and(|uptime| RunPhase::of(None, uptime, || true) == RunPhase::Starting)
+/// See [`MemoryAccount::peaks`].
+fn peaks(snapshot: &Snapshot) -> BTreeMap<VmId, Mib> {
+    let demand = &snapshot.host.demand;
+    let managed = running(snapshot).filter(|vm| vm.container.is_none());
+    let mut peaks = demand.sizes.clone();
+    peaks.extend(managed.map(|vm| (vm.id, vm.configured_options.most_memory())));
+    for (vm, start) in demand.starts.iter().filter(|(_, start)| start.is_expected) {
+        let peak = peaks.entry(*vm).or_insert(start.size);
+        *peak = start.unasked.max(*peak);
+    }
+    peaks
 }
 
 /// The memory that `make-room` holds for guests that are not running yet.
@@ -405,39 +435,20 @@ fn requested(snapshot: &Snapshot) -> Size {
     open.map(|request| Size::from(request.memory)).sum()
 }
 
-/// The configured `balloon`, if pvestatd would move the balloon of `vm` without the agent.
-pub(super) fn auto_ballooning_minimum(vm: &VmView) -> Option<Mib> {
-    let configured = &vm.configured_options;
-    let has_range = |least: &Mib| Mib::ZERO < *least && *least < configured.most_memory();
-    configured.balloon.filter(has_range)
-}
-
-/// See [`NodeMemory::pvestatd_share`]. The node uses `above_target` more than pvestatd aims at. All VMs count with equal
+/// See [`NodePressure::pvestatd_share`]. The node uses `above_target` more than pvestatd aims at. All VMs count with equal
 /// `shares` (AutoBalloon.pm: compute_alg1).
 fn pvestatd_share(snapshot: &Snapshot, others: AutoBallooned, above_target: Size) -> Size {
     let (mut vms, mut shared) = (others.vms, Size::from(others.above_minimum) - above_target);
     for vm in running(snapshot) {
-        if let Some((least, resident)) = auto_ballooning_minimum(vm).zip(vm.memory.resident.get()) {
+        if let Some((least, resident)) = vm
+            .configured_options
+            .auto_ballooning()
+            .minimum()
+            .zip(vm.memory.resident.get())
+        {
             vms += 1;
             shared += Size::from(resident) - least.into();
         }
     }
     (shared / f64::from(vms.max(1))).max(Size::ZERO)
-}
-
-/// The memory below its configured size that the agent has reclaimed from a running VM, and can return within `max`.
-pub(super) fn reclaimed(vm: &VmView, trace: &MemoryTrace, max: Mib, now: Moment) -> Size {
-    let sizes = trace.size_and_target(vm, now);
-    let sizes = sizes.filter(|_| {
-        is_set_by_agent(vm) && vm.kind() == GuestKind::Qemu && vm.power != Power::Stopped
-    });
-    let configured = Size::from(vm.configured_options.most_memory().min(max));
-    sizes.map_or(Size::ZERO, |(has, target)| {
-        (configured - has.max(target)).max(Size::ZERO)
-    })
-}
-
-/// Whether the agent, and not an admin or pvestatd, set the present memory size of the guest.
-pub(super) fn is_set_by_agent(vm: &VmView) -> bool {
-    (vm.set_by_agent.iter()).any(|method| method.resource() == Resource::Memory)
 }

@@ -3,11 +3,11 @@
 
 use vm_autoscale_model::{Limits, Moment, Outlook, Reason, Size, Verdict, VmView};
 
+use super::Evaluation;
 use super::answer::PolicyAnswer;
-use super::engine::Evaluation;
-use super::learned::{HandHold, Learned};
 use super::methods::{Methods, UsableMethod};
 use super::range::{Range, as_configured};
+use crate::learned::{Learned, ManualEditHold};
 
 impl PolicyAnswer {
     /// Corrects the outlook for a VM that keeps the size `least`, up to the time `until` if that is known.
@@ -49,14 +49,14 @@ impl Evaluation<'_> {
 
         // The next scale-up.
         let next = methods.method_for_growth();
-        let is_cut = |hold: HandHold| hold.forbids(true);
+        let is_cut = |hold: ManualEditHold| hold.forbids(true);
         if verdict.max.is_some_and(|max| !method.grows_to(max.into()))
             || next.no_grow.is_some()
             || learned
                 .backs_off_until(vm.id, next.method, true, self.now)
                 .is_some()
             || learned
-                .hand_hold(vm.id, resource, self.now, is_cut)
+                .manual_edit_hold(vm.id, resource, self.now, is_cut)
                 .is_some()
             || self.used_up_budget(vm, resource).is_some()
         {
@@ -69,7 +69,11 @@ impl Evaluation<'_> {
             (outlook.shrinks_below, outlook.shrink) = (None, None);
         }
         outlook.shrink = outlook.shrink.and_then(|mut shrink| {
-            let watch_end = self.watch_end(vm, resource, learned);
+            // Memory that a rise has not used goes back without a time of watching.
+            let has_advance = learned.state(vm.id, resource).advance.is_some();
+            let watch_end = self
+                .watch_end(vm, resource, learned)
+                .filter(|_| !has_advance);
             if let Some(end) = watch_end.filter(|end| shrink.not_before < *end) {
                 (shrink.not_before, shrink.watch_first) = (end, true);
             }
@@ -77,7 +81,7 @@ impl Evaluation<'_> {
             let min = self
                 .scheduled_minimum(vm, methods, shrink.not_before)
                 .unwrap_or(min);
-            shrink.to = method.amount(method.stops.stop_at_least(min.max(shrink.to.into())));
+            shrink.to = method.amount(method.valid_sizes.stop_at_least(min.max(shrink.to.into())));
             method.shrinks_to(min).then_some(shrink)
         });
         Some(outlook)

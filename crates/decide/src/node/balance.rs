@@ -3,18 +3,10 @@
 //!
 //! All functions take the proposals for one resource.
 
-use vm_autoscale_model::{Amount, Cores, GuestKind, Mib, Reason, ReclaimCause, Resource, Size};
+use vm_autoscale_model::{Amount, GuestKind, Reason, ReclaimCause, Size};
 
-use super::adjustment::{Adjustment, Wish};
-use super::proposal::Proposal;
-
-/// The smallest amount that is worth a change.
-pub(super) fn worthwhile(resource: Resource) -> Size {
-    match resource {
-        Resource::Cpu => Cores::whole(1).into(),
-        Resource::Memory => Mib(512).into(),
-    }
-}
+use crate::guest::adjustment::{Adjustment, GrowReason, worthwhile};
+use crate::guest::proposal::Proposal;
 
 /// The allocation that the planned shrinks take from VMs.
 pub(super) fn planned_shrinks(proposals: &[&mut Proposal]) -> Size {
@@ -23,30 +15,30 @@ pub(super) fn planned_shrinks(proposals: &[&mut Proposal]) -> Size {
 }
 
 /// One of the guests among which a resource is divided.
-pub(super) struct Party<'a> {
+pub(super) struct GuestTarget<'a> {
     pub(super) proposal: &'a mut Proposal,
     pub(super) adjustment: Adjustment,
     /// The allocation after the running and the planned changes.
-    pub(super) has: Size,
+    pub(super) current: Size,
     pub(super) target: Size,
     /// The smallest size to which a worthwhile step may take the guest.
     pub(super) least: Size,
 }
 
 /// The guests that can shrink or grow for the node. The target size of each starts as its present size.
-pub(super) fn parties<'a>(proposals: &'a mut [&mut Proposal]) -> Vec<Party<'a>> {
+pub(super) fn targets<'a>(proposals: &'a mut [&mut Proposal]) -> Vec<GuestTarget<'a>> {
     let party = |proposal: &'a mut &mut Proposal| {
         let adjustment = proposal.adjustment.clone()?;
-        let has = proposal
+        let current = proposal
             .target
             .as_ref()
-            .map_or(adjustment.has, |(_, to)| *to);
-        Some(Party {
+            .map_or(adjustment.current, |(_, to)| *to);
+        Some(GuestTarget {
             proposal,
             adjustment,
-            has,
-            target: has,
-            least: has,
+            current,
+            target: current,
+            least: current,
         })
     };
     proposals.iter_mut().filter_map(party).collect()
@@ -54,21 +46,33 @@ pub(super) fn parties<'a>(proposals: &'a mut [&mut Proposal]) -> Vec<Party<'a>> 
 
 /// Shrinks the guests that are furthest above their target sizes until `amount` is freed. A guest that cannot shrink yet
 /// still counts, so that no other shrinks in its place. Returns the amount that will be freed, now or by later changes.
-pub(super) fn reclaim(parties: &mut [Party<'_>], amount: Size, cause: ReclaimCause) -> Size {
-    parties.sort_by(|a, b| a.lacks().0.total_cmp(&b.lacks().0));
-    parties.sort_by_key(|guest| !guest.holds_extra());
+pub(super) fn reclaim(targets: &mut [GuestTarget<'_>], amount: Size, cause: ReclaimCause) -> Size {
+    targets.sort_by(|a, b| a.lacks().0.total_cmp(&b.lacks().0));
+    targets.sort_by_key(|guest| !guest.holds_extra());
     let mut freed = Size::ZERO;
-    for guest in parties.iter_mut().filter(|guest| guest.target < guest.has) {
+    for guest in targets
+        .iter_mut()
+        .filter(|guest| guest.target < guest.current)
+    {
         let method = &guest.adjustment.method;
         let step = worthwhile(method.method.resource());
         let part = (-guest.lacks()).max(step).min(amount - freed);
-        let end = method.stops.stop_at_most(guest.has - part).max(guest.least);
+        let end = method
+            .valid_sizes
+            .stop_at_most(guest.current - part)
+            .max(guest.least);
         let to = guest.adjustment.shrinks_to.map(|reach| reach.max(end));
-        let is_worth = |to: &Size| method.shrinks_to(*to) && guest.has - *to >= step * 0.25;
+        let is_worth = |to: &Size| method.shrinks_to(*to) && guest.current - *to >= step * 0.25;
         if let Some(to) = to.filter(|to| freed < amount && is_worth(to)) {
-            freed += guest.has - end;
+            freed += guest.current - end;
             let reason = Reason::ReclaimedForNode {
-                enough: method.amount(guest.adjustment.keeps.min(guest.least)),
+                enough: method.amount(
+                    guest
+                        .adjustment
+                        .peak_size
+                        .min(guest.least)
+                        .max(guest.adjustment.need),
+                ),
                 cause: Some(cause),
             };
             guest.proposal.set_target(method.clone(), to, reason);
@@ -80,21 +84,21 @@ pub(super) fn reclaim(parties: &mut [Party<'_>], amount: Size, cause: ReclaimCau
 /// Hands `spare` out to the guests that `gets` accepts, first to the one furthest below its target size. Returns the
 /// amount handed out.
 pub(super) fn hand_out_spare(
-    parties: &mut [Party<'_>],
+    targets: &mut [GuestTarget<'_>],
     spare: Size,
-    gets: impl Fn(&Party<'_>) -> bool,
+    gets: impl Fn(&GuestTarget<'_>) -> bool,
 ) -> Size {
-    parties.sort_by(|a, b| b.lacks().0.total_cmp(&a.lacks().0));
+    targets.sort_by(|a, b| b.lacks().0.total_cmp(&a.lacks().0));
     let mut given = Size::ZERO;
-    for guest in parties
+    for guest in targets
         .iter_mut()
-        .filter(|guest| guest.target > guest.has && gets(guest))
+        .filter(|guest| guest.target > guest.current && gets(guest))
     {
         let Some(reach) = guest.adjustment.grows_to else {
             continue;
         };
-        let least = reach.min(guest.has + worthwhile(guest.proposal.verdict.resource));
-        let most = reach.min(guest.has + spare - given);
+        let least = reach.min(guest.current + worthwhile(guest.proposal.verdict.resource));
+        let most = reach.min(guest.current + spare - given);
         if least <= most && guest.proposal.refused.is_none() {
             given += guest.grow(guest.target.clamp(least, most));
         }
@@ -102,46 +106,47 @@ pub(super) fn hand_out_spare(
     given
 }
 
-impl Party<'_> {
+impl GuestTarget<'_> {
     /// The amount by which the guest is below its target size.
     pub(super) fn lacks(&self) -> Size {
-        self.target - self.has
+        self.target - self.current
     }
 
     /// Whether the guest can shrink and is above both its configured and its target size. That excess is reclaimed first.
     pub(super) fn holds_extra(&self) -> bool {
-        self.has
+        self.current
             >= self.target.max(self.adjustment.configured)
                 + self.adjustment.method.least_step_down() * 2.0
     }
 
     /// Whether the guest must wait for spare capacity, because the agent has just reclaimed some.
     pub(super) fn waits(&self) -> bool {
-        self.adjustment.wish == Wish::Return { waits: true }
+        self.adjustment.grow_reason == GrowReason::Return { waits: true }
     }
 
     /// Plans a scale-up up to `size`. Returns the amount.
     fn grow(&mut self, size: Size) -> Size {
         let method = self.adjustment.method.clone();
-        let to = match Some(size) == self.adjustment.grows_to {
-            true => size,
-            false => method.stops.stop_at_most(size),
+        let to = if Some(size) == self.adjustment.grows_to {
+            size
+        } else {
+            method.valid_sizes.stop_at_most(size)
         };
-        if to <= self.has || !method.grows_to(to) {
+        if to <= self.current || !method.grows_to(to) {
             return Size::ZERO;
         }
-        let reason = match self.adjustment.wish {
-            Wish::Return { .. } => Reason::GetsBack {
-                original: method.amount(self.adjustment.rests_at),
+        let reason = match self.adjustment.grow_reason {
+            GrowReason::Return { .. } => Reason::GetsBack {
+                original: method.amount(self.adjustment.resting_size),
             },
-            Wish::Rise => self.proposal.verdict.reason.clone(),
-            Wish::Start => Reason::JustStarted,
-            Wish::Cache(reads) => Reason::CacheTooSmall {
+            GrowReason::Rise => self.proposal.verdict.reason.clone(),
+            GrowReason::Start => Reason::JustStarted,
+            GrowReason::Cache(reads) => Reason::CacheTooSmall {
                 reads: Amount::Memory(reads),
             },
         };
         self.proposal.set_target(method, to, reason);
         self.adjustment.shrinks_to = None;
-        to - std::mem::replace(&mut self.has, to)
+        to - std::mem::replace(&mut self.current, to)
     }
 }

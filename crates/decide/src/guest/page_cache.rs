@@ -2,31 +2,20 @@
 //!
 //! A guest that keeps reading from its disks while its cache is full grows by half, up to its configured size. The guest
 //! keeps this memory for three hours after the last such reads, or for a day if they followed a shrink. On a full node,
-//! [`super::memory_rule`] serves this cache after needs and before idle caches.
-
-use std::time::Duration;
+//! [`crate::node::memory_rule`] serves this cache after needs and before idle caches.
 
 use vm_autoscale_model::report::MANY_CACHE_MISSES;
 use vm_autoscale_model::{Mib, Moment, Reason, Resource, Size, VmView};
 
-use super::adjustment::Wish;
+use super::Evaluation;
+use super::adjustment::GrowReason;
 use super::answer::PolicyAnswer;
-use super::engine::Evaluation;
-use super::learned::ResourceLearned;
 use super::methods::UsableMethod;
-use super::policy::SHORTAGE_FACTOR;
-use super::proposal::Proposal;
-use super::range::is_moved_by_proxmox;
-
-/// The time for which a guest keeps its cache: the window of the policy `adaptive`.
-const KEPT: Duration = Duration::from_secs(3 * 3600);
-/// The time for which a guest keeps its cache if the reads came within [`AFTER_SHRINK`] of a shrink.
-const KEPT_AFTER_SHRINK: Duration = Duration::from_secs(24 * 3600);
-const AFTER_SHRINK: Duration = Duration::from_secs(3600);
-/// Less memory than this is not worth a change.
-const LEAST_FREE: Mib = Mib(256);
-/// The memory that a cache leaves free on the NUMA nodes to which its VM is bound, as on a large node.
-const NUMA_RESERVE: Mib = Mib::gib(2);
+use crate::learned::ResourceLearned;
+use crate::policy::SHORTAGE_FACTOR;
+use crate::tuning::{
+    CACHE_KEPT, CACHE_KEPT_AFTER_SHRINK, CACHE_MISSED_AFTER_SHRINK, CACHE_STEP, NUMA_RESERVE,
+};
 
 /// The reads per second of a guest whose cache is too small.
 fn many_misses(vm: &VmView) -> Option<Mib> {
@@ -39,27 +28,19 @@ fn many_misses(vm: &VmView) -> Option<Mib> {
 pub(super) fn record_cache_misses(vm: &VmView, state: &mut ResourceLearned, now: Moment) {
     let was_shrunk = state
         .last_shrink
-        .is_some_and(|at| at <= now && now.since(at) <= AFTER_SHRINK);
-    let kept = if was_shrunk { KEPT_AFTER_SHRINK } else { KEPT };
+        .is_some_and(|at| at <= now && now.since(at) <= CACHE_MISSED_AFTER_SHRINK);
+    let kept = if was_shrunk {
+        CACHE_KEPT_AFTER_SHRINK
+    } else {
+        CACHE_KEPT
+    };
     let until = state
         .keep_cache_until
         .max(many_misses(vm).map(|_| now + kept));
     // An end beyond the longest time comes from a wrong clock.
     state.keep_cache_until = until
         .filter(|until| *until > now)
-        .map(|until| until.min(now + KEPT_AFTER_SHRINK));
-}
-
-/// Sets the reason in the verdict of each guest whose cache could grow but got no memory.
-pub(super) fn explain_refused_caches(proposals: &mut [&mut Proposal]) {
-    for proposal in proposals.iter_mut().filter(|p| p.target.is_none()) {
-        if let Some(adjustment) = &proposal.adjustment
-            && matches!(adjustment.wish, Wish::Cache(_))
-            && adjustment.grows_to.is_some()
-        {
-            proposal.verdict.reason = Reason::NoMemoryForCache;
-        }
-    }
+        .map(|until| until.min(now + CACHE_KEPT_AFTER_SHRINK));
 }
 
 impl Evaluation<'_> {
@@ -77,7 +58,7 @@ impl Evaluation<'_> {
         let has = method.allocation;
         let configured_size = vm.configured_options.most_memory();
         let most = Size::from(configured_size.min(self.limits(vm, method).memory_max));
-        let most = method.stops.stop_at_most(most.min(method.ceiling));
+        let most = method.valid_sizes.stop_at_most(most.min(method.ceiling));
 
         // A scale-up for the need keeps its own size and reason.
         if answer.wanted > has {
@@ -93,10 +74,13 @@ impl Evaluation<'_> {
             answer.limit_next_shrink(method, most, Some(until));
         }
         // A scale-up would end auto-ballooning, which gives the guest the spare memory of the node anyway.
-        let misses = many_misses(vm).filter(|_| method.grows_to(most) && !is_moved_by_proxmox(vm));
+        let misses = many_misses(vm)
+            .filter(|_| method.grows_to(most) && !vm.memory.auto_ballooning().can_lower());
         match misses.map(|reads| (reads, size_for_cache(vm, method, most))) {
             Some((reads, Some(size))) => {
-                answer.wish.get_or_insert((size, Wish::Cache(reads)));
+                answer
+                    .from_spare
+                    .get_or_insert((size, GrowReason::Cache(reads)));
             }
             Some((_, None)) => answer.reason = Reason::NoMemoryForCache,
             None => {}
@@ -106,11 +90,11 @@ impl Evaluation<'_> {
 
 /// The next size of a guest whose cache is too small, up to `most`; `None` if its NUMA nodes have no capacity for it.
 fn size_for_cache(vm: &VmView, method: &UsableMethod, most: Size) -> Option<Size> {
-    let (has, stops) = (method.allocation, &method.stops);
+    let (has, stops) = (method.allocation, &method.valid_sizes);
     let mut size = stops.stop_at_least(has * SHORTAGE_FACTOR).min(most);
     if let Some(free) = &vm.memory.bound_free {
         let capacity = free.get()?.saturating_sub(NUMA_RESERVE);
         size = size.min(stops.stop_at_most(has + capacity.into()));
     }
-    (size >= most.min(has + LEAST_FREE.into())).then_some(size)
+    (size >= most.min(has + CACHE_STEP.into())).then_some(size)
 }

@@ -1,0 +1,66 @@
+//! Takes back the vCPUs that a guest leaves offline, and waits before the next plug.
+//!
+//! Leaving them plugged would gain nothing. A udev rule that the admin adds acts only on the next plug, and after a reset the
+//! guest would have all of them without a need.
+
+use vm_autoscale_model::{Cores, Method, Mode, Reason, Resource, Size, VmView};
+
+use super::Evaluation;
+use super::methods::{UsableMethod, usable_method};
+use super::proposal::Proposal;
+use crate::learned::Learned;
+
+impl Evaluation<'_> {
+    /// Changes the `proposal` for the CPU of a guest that has ignored its last plug.
+    pub(super) fn allow_for_offline_vcpus(
+        &self,
+        vm: &VmView,
+        proposal: &mut Proposal,
+        learned: &Learned,
+    ) {
+        let Some(ignored) = learned.state(vm.id, Resource::Cpu).offline_vcpus.ignored else {
+            return;
+        };
+        if proposal.verdict.method != Some(Method::Vcpus) {
+            return;
+        }
+        let Ok(method) = usable_method(vm, Method::Vcpus, self.now, self.oldest) else {
+            return;
+        };
+        let (plugged, running) = (ignored.plugged, ignored.running);
+        let reason = Reason::GuestIgnores { plugged, running };
+        proposal.verdict.leaves_vcpus_offline = true;
+        proposal.adjustment = None;
+
+        // The configured vCPUs stay plugged, so that the guest has them after its next boot.
+        let configured = method.configured_size(vm);
+        let kept = Size::from(Cores::whole(running)).max(configured);
+        let can_unplug = self.vm_settings().mode == Mode::Auto
+            && method.no_shrink.is_none()
+            && vm.set_by_agent.contains(&Method::Vcpus)
+            && self.check_obstacles(vm, &method, false, learned).is_ok();
+        if method.position > kept && can_unplug {
+            let all = UsableMethod {
+                allocation: method.position,
+                ..method
+            };
+            return proposal.set_target(all, kept, reason);
+        }
+
+        let may_retry = ignored.may_retry(self.now);
+        // The guest would not get back a configured vCPU that is unplugged now.
+        proposal.target.take_if(|(method, to)| {
+            if method.grows_to(*to) {
+                return !may_retry;
+            }
+            *to = to.max(configured);
+            !method.shrinks_to(*to)
+        });
+        if proposal.target.is_none()
+            && proposal.recommended.is_none()
+            && vm.running_changes.is_empty()
+        {
+            proposal.verdict.reason = reason;
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! What a scale-up asks of the node, and what it gets.
+
+use vm_autoscale_model::{GuestKind, Reason, Size};
+
+/// The kind of a scale-up, which decides the capacity that it can use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Demand {
+    /// Memory up to the configured size that the guest needs now.
+    Need,
+    /// The rest of such a scale-up up to the configured size, with which the policy stays ahead of the need.
+    Headroom,
+    /// Memory up to the configured size for a hint, a daily peak or the minimum.
+    Announced,
+    /// Memory above the configured size, and all CPU.
+    Extra,
+}
+
+/// The request of one VM for more of a resource.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct Request {
+    /// The kind of the scale-up.
+    pub(crate) demand: Demand,
+    /// The kind of the guest.
+    pub(crate) kind: GuestKind,
+    /// The additional amount.
+    pub(crate) extra: Size,
+    /// The smallest step.
+    pub(crate) grain: Size,
+    /// Whether the VM lacks the resource, or is below its minimum.
+    pub(crate) urgent: bool,
+    /// Whether the node had no capacity for the VM recently.
+    pub(crate) was_refused: bool,
+}
+
+/// The amount that a request gets, or the reason why it gets nothing.
+pub(crate) type Grant = Result<Size, Reason>;

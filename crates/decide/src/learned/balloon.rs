@@ -1,0 +1,441 @@
+//! The state of a VM's balloon, or of a container's memory limit: its target, who has set it and why, and whether the file has it.
+//!
+//! QEMU reports the size of a balloon, but not its target, and the file has only lasting sizes. So the agent keeps the target:
+//!
+//! | event | the target becomes | set by |
+//! |---|---|---|
+//! | a VM starts | `balloon` in its file | the file |
+//! | a change of the agent has moved the size | the target of the change | the agent, with its reason |
+//! | the agent has stopped its own shrink | the size that was reached | the agent, with its reason |
+//! | the file gets the target, or another size that the agent has asked for | stays | stays |
+//! | the file gets any other `balloon` | that value | the file |
+//! | pvestatd can move the balloon | follows the size | auto-ballooning; the agent, if it has set a target since |
+//! | the guest reboots, which empties the balloon until its driver runs | stays | stays |
+//! | a guest with `deflate-on-oom` takes memory | stays, until the agent raises it | stays |
+//! | the size moves past the target or away from it in any other way | the size | unknown |
+//! | the agent restarts, or the VM migrates in | the stored target if the guest has that size; otherwise the size | as stored; otherwise unknown |
+//!
+//! Only the last two rows are guesses. The file follows a lasting target, and an unknown one only after a long rest.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::tuning::{AT_REST, FILE_FOLLOWS_AFTER, FILE_FOLLOWS_UNKNOWN_AFTER, RECLAIM_SHOWS};
+use crate::usage::Usage;
+use vm_autoscale_model::{
+    Amount, ChangeResult, GuestKind, MemoryDemand, MemoryTarget, Method, Mib, Moment, Outcome,
+    OutcomeCause, Reason, Resource, SetBy, Size, VmView,
+};
+
+/// The file of a VM that is back at its configured size has that value, which is less than a step of the balloon away.
+const WHOLE_STEP: u64 = 64;
+
+/// See the table above. Only the target is stored.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct BalloonState {
+    #[serde(default, deserialize_with = "Target::read")]
+    target: Option<Target>,
+    #[serde(skip)]
+    seen: Option<Seen>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+struct Target {
+    size: Mib,
+    set_by: SetBy,
+    /// The reason of the agent's last change that led away from the configured size.
+    cause: Option<Reason>,
+    /// Whether the file is to get this size.
+    is_lasting: bool,
+}
+
+/// What this process has seen of the size since the guest started.
+#[derive(Debug, Clone, Copy, PartialEq)]
+struct Seen {
+    size: Mib,
+    /// The time at which the size was first seen, and the last times at which it had fallen and risen.
+    since: Moment,
+    fell: Option<Moment>,
+    rose: Option<Moment>,
+    /// The last tick, with the uptime, the `balloon` in the file and the configured size at that tick.
+    at: Moment,
+    uptime: Duration,
+    in_file: Option<Mib>,
+    configured: Mib,
+    /// The `balloon` that the agent's last update of the file writes.
+    written: Option<Mib>,
+    /// Whether the agent's last change was a scale-up, and the size has not fallen since.
+    is_raised: bool,
+    /// The last time at which QEMU may have had a higher target than this state. A rise within ten seconds moves the time, and a later
+    /// one clears it.
+    in_doubt: Option<Moment>,
+    deflation: Deflation,
+}
+
+/// Whether a guest with `deflate-on-oom` has left its target.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Deflation {
+    None,
+    /// The size has risen above this target, which also happens at a reboot.
+    Suspected(Mib),
+    /// The guest was out of memory.
+    Confirmed(Mib),
+}
+
+impl Target {
+    fn new(size: Mib, set_by: SetBy) -> Self {
+        Self {
+            size,
+            set_by,
+            cause: None,
+            is_lasting: false,
+        }
+    }
+
+    /// A target that a later version has stored can have an unknown reason. The agent then guesses.
+    fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Self>, D::Error> {
+        let stored = serde_json::Value::deserialize(deserializer)?;
+        Ok(serde_json::from_value(stored).ok())
+    }
+}
+
+impl BalloonState {
+    /// Whether the state has nothing that is worth storing: any target but the agent's can be found again.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.set_by() != SetBy::Agent
+    }
+
+    /// What was seen of `vm`, unless it has been started again since.
+    fn seen_of(&self, vm: &VmView) -> Option<Seen> {
+        self.seen.filter(|seen| {
+            vm.uptime
+                .get()
+                .is_none_or(|uptime| uptime + AT_REST >= seen.uptime)
+        })
+    }
+
+    /// Adds the `size` of a tick.
+    pub(crate) fn record_size(&mut self, vm: &VmView, size: Mib, now: Moment) {
+        let (mut seen, mut target) = match (self.seen_of(vm), self.target.take()) {
+            (Some(seen), Some(target)) => (seen, target),
+            (_, stored) => (Seen::first(vm, size, now), first_target(vm, size, stored)),
+        };
+        let before = seen.size;
+        let in_file = vm.memory.balloon.configured;
+        let is_edited = in_file != seen.in_file
+            && in_file != Some(target.size)
+            && Some(size_at_start(vm)) != seen.written;
+        seen.record(vm, size, now);
+
+        let deflates = vm.memory.balloon.deflates_on_oom;
+        let is_emptied = vm.kind() == GuestKind::Qemu && size == all_memory(vm);
+        let has_left = size < before && size < target.size
+            || size > before && size > target.size && !deflates && !is_emptied;
+        if vm.memory.auto_ballooning().can_raise() {
+            seen.in_doubt = Some(now);
+            if size < before {
+                target.size = size.min(target.size);
+            } else if size > before {
+                target.size = size.max(target.size);
+            }
+            if target.set_by != SetBy::Agent {
+                target.set_by = SetBy::AutoBallooning;
+            }
+        } else if is_edited {
+            target = Target::new(size_at_start(vm), SetBy::File);
+            seen.is_raised = false;
+        } else if has_left && running_targets(vm).next().is_none() {
+            target = Target::new(size, SetBy::Unknown);
+        }
+
+        let highest = running_targets(vm).fold(target.size, Mib::max);
+        let can_deflate = deflates && !vm.memory.auto_ballooning().can_raise();
+        seen.deflation = match seen.deflation {
+            _ if !can_deflate || size <= highest => Deflation::None,
+            Deflation::Confirmed(left) if left == highest => Deflation::Confirmed(left),
+            Deflation::Suspected(left) if left == highest && size >= before => {
+                Deflation::Suspected(left)
+            }
+            _ if size > before => Deflation::Suspected(highest),
+            _ => Deflation::None,
+        };
+        self.seen = Some(seen);
+        self.target = Some(target);
+    }
+
+    /// Stores a change of the agent.
+    pub(crate) fn record_change(&mut self, done: &ChangeResult) {
+        let change = &done.change;
+        let (Amount::Memory(from), Amount::Memory(to), Some(seen)) =
+            (change.from, change.to, &mut self.seen)
+        else {
+            return;
+        };
+        let reached = done.now.get().map(|size| Size::from(size).to_mib());
+        let last = self.target.as_ref();
+        let was_stopped = done.outcome == Outcome::Skipped(OutcomeCause::Overtaken)
+            && change.method.moves_balloon()
+            && !seen.is_raised;
+        let size = if was_stopped {
+            let Some(reached) = reached.filter(|reached| *reached < from) else {
+                return;
+            };
+            reached
+        } else if !done.outcome.moved() {
+            return;
+        } else if change.grows() && seen.is_raised {
+            // The scale-ups of one rise overlap, and end in any order.
+            last.map_or(to, |last| last.size.max(to))
+        } else {
+            to
+        };
+        let leads_away = if change.grows() {
+            size > seen.configured
+        } else {
+            size < seen.configured
+        };
+        let cause = if leads_away {
+            Some(change.reason.cause().clone())
+        } else {
+            last.and_then(|last| last.cause.clone())
+        };
+        let is_reclaimed = matches!(cause, Some(Reason::ReclaimedForNode { .. }) | None)
+            && size <= seen.configured;
+        self.target = Some(Target {
+            size,
+            set_by: SetBy::Agent,
+            cause,
+            is_lasting: change.method != Method::Dimm && !is_reclaimed,
+        });
+
+        seen.is_raised = change.grows();
+        seen.in_doubt = None;
+        if !change.grows() {
+            seen.fell = Some(done.at);
+        }
+        // The next size is compared with the result of the change.
+        if let Some(reached) = reached {
+            seen.size = reached;
+            seen.since = done.at;
+        }
+    }
+
+    /// Stores that the agent writes the `balloon` of `size` to the file, so that this is no edit.
+    pub(crate) fn record_file_update(&mut self, size: Mib) {
+        if let Some(seen) = &mut self.seen {
+            seen.written = Some(size);
+        }
+    }
+
+    /// Returns whether `usage` is the first to show that the guest has left its target because it was out of memory: it
+    /// still needs more than the target, or it was full and keeps the memory. Page cache also fills a guest, so that alone
+    /// proves nothing if another program may have raised the target.
+    pub(crate) fn confirm_deflation(&mut self, usage: &Usage, now: Moment) -> bool {
+        let Some(seen) = &mut self.seen else {
+            return false;
+        };
+        let Deflation::Suspected(target) = seen.deflation else {
+            return false;
+        };
+        let was_full =
+            usage.was_full && now.since(seen.since) >= AT_REST && seen.in_doubt.is_none();
+        let is_shown = usage.least > target || was_full;
+        if is_shown {
+            seen.deflation = Deflation::Confirmed(target);
+        }
+        is_shown
+    }
+
+    /// The memory that the balloon of `vm` leaves to the guest, and the size to which it is moving. If QEMU does not answer,
+    /// the last answer counts. `None` if there is none.
+    pub(crate) fn size_and_target(&self, vm: &VmView, now: Moment) -> Option<(Size, Size)> {
+        let seen = self.seen_of(vm);
+        let balloon = &vm.memory.balloon;
+        let all = all_memory(vm);
+        // Under a lock, a new process can be the backup of a stopped VM.
+        let starts = boots(vm) && vm.lock.is_none();
+        let last = seen.map(|seen| seen.size).or(starts.then_some(all));
+        let current = if balloon.device {
+            balloon.actual.get().or(last)?
+        } else {
+            all
+        };
+
+        // At a boot, the balloon is empty until the driver runs. Linux does not touch that memory meanwhile.
+        let emptied = seen.filter(|_| current == all).map(|seen| {
+            if seen.size == current {
+                seen.since
+            } else {
+                seen.at
+            }
+        });
+        let reboots = emptied.is_some_and(|at| now.since(at) < MemoryDemand::BOOT);
+        let falls = last > Some(current)
+            || seen
+                .and_then(|seen| seen.fell)
+                .is_some_and(|at| now.since(at) < AT_REST * 2)
+            || (boots(vm) || reboots) && !balloon.is_filled_at_boot;
+        let known = seen.and(self.target.as_ref()).map(|target| target.size);
+        let has_deflated = seen.is_some() && self.has_deflated();
+        let lower = known
+            .or(boots(vm).then(|| size_at_start(vm)))
+            .filter(|target| falls && *target < current && !has_deflated);
+        let higher = seen.and(self.rises_to(now));
+        let running = vm
+            .running_changes
+            .iter()
+            .rfind(|change| change.method.moves_balloon());
+        let target = running.map_or(higher.or(lower).unwrap_or(current).into(), |change| {
+            change.to.into()
+        });
+        Some((current.into(), target))
+    }
+
+    /// The target of the agent's last scale-up, while the size is still on its way there.
+    pub(crate) fn rises_to(&self, now: Moment) -> Option<Mib> {
+        let seen = self
+            .seen
+            .filter(|seen| seen.is_raised && now.since(seen.since) < AT_REST)?;
+        Some(self.target.as_ref()?.size).filter(|target| seen.size < *target)
+    }
+
+    /// Whether the target of the balloon is still below the memory that the guest has taken.
+    pub(crate) fn has_deflated(&self) -> bool {
+        self.seen
+            .is_some_and(|seen| matches!(seen.deflation, Deflation::Confirmed(_)))
+    }
+
+    /// Whether the balloon has made the guest reclaim memory between its statistics of `before` and of `read`.
+    pub(crate) fn explains_reclaim(&self, before: Moment, read: Moment) -> bool {
+        let fell = self.seen.and_then(|seen| seen.fell);
+        fell.is_some_and(|fell| before.since(fell).max(fell.since(read)) <= RECLAIM_SHOWS)
+    }
+
+    /// Whether the size has risen until the last tick, and not since.
+    pub(crate) fn has_stopped_rising(&self, now: Moment) -> bool {
+        let rose = self.seen.and_then(|seen| seen.rose);
+        rose.is_some_and(|at| at < now && now.since(at) < Duration::from_secs(2))
+    }
+
+    /// The time for which the size has not changed.
+    pub(crate) fn rested(&self, now: Moment) -> Duration {
+        self.seen
+            .map_or(Duration::ZERO, |seen| now.since(seen.since))
+    }
+
+    /// Who has set the target.
+    pub(crate) fn set_by(&self) -> SetBy {
+        self.target
+            .as_ref()
+            .map_or(SetBy::Unknown, |target| target.set_by)
+    }
+
+    /// Whether the agent has set a size that the file is to get.
+    pub(crate) fn is_lasting(&self) -> bool {
+        self.target.as_ref().is_some_and(|target| target.is_lasting)
+    }
+
+    /// Whether the size has been at rest for so long that the file may get it. `is_edited` tells of a recent edit by hand.
+    pub(crate) fn is_settled(&self, is_edited: bool, now: Moment) -> bool {
+        let is_at_target =
+            self.seen.map(|seen| seen.size) == self.target.as_ref().map(|target| target.size);
+        if is_at_target && self.set_by() == SetBy::Agent {
+            self.rested(now) >= FILE_FOLLOWS_AFTER
+        } else {
+            self.rested(now) >= FILE_FOLLOWS_UNKNOWN_AFTER && !is_edited
+        }
+    }
+
+    /// The state of a running `vm`, for admins.
+    pub(crate) fn shown(&self, vm: &VmView) -> Option<MemoryTarget> {
+        let target = self.seen_of(vm).and(self.target.as_ref())?;
+        Some(MemoryTarget {
+            size: target.size,
+            set_by: target.set_by,
+            reason: target.cause.clone(),
+            awaits_file: target.is_lasting
+                && target.size.0.abs_diff(size_at_start(vm).0) >= WHOLE_STEP,
+        })
+    }
+}
+
+impl Seen {
+    fn first(vm: &VmView, size: Mib, now: Moment) -> Self {
+        Self {
+            size,
+            since: now,
+            fell: None,
+            rose: None,
+            at: now,
+            uptime: Duration::ZERO,
+            in_file: vm.memory.balloon.configured,
+            configured: Mib::ZERO,
+            written: None,
+            is_raised: false,
+            in_doubt: Some(now),
+            deflation: Deflation::None,
+        }
+    }
+
+    fn record(&mut self, vm: &VmView, size: Mib, now: Moment) {
+        if size < self.size {
+            self.fell = Some(now);
+            self.is_raised = false;
+        } else if size > self.size {
+            self.rose = Some(now);
+            self.in_doubt = self
+                .in_doubt
+                .filter(|at| now.since(*at) < AT_REST * 2)
+                .and(Some(now));
+        }
+        // A time in the future comes from a clock that was set back.
+        if size != self.size || self.since > now {
+            self.size = size;
+            self.since = now;
+        }
+        if self.in_file != vm.memory.balloon.configured {
+            self.written = None;
+        }
+        self.at = now;
+        self.uptime = vm.uptime.get().unwrap_or_default();
+        self.in_file = vm.memory.balloon.configured;
+        self.configured = vm.configured_options.most_memory();
+    }
+}
+
+/// The target of a guest that has `size` when this process first sees it.
+fn first_target(vm: &VmView, size: Mib, stored: Option<Target>) -> Target {
+    let in_file = size_at_start(vm);
+    match stored {
+        Some(stored) if stored.size == size && !(boots(vm) && size == all_memory(vm)) => stored,
+        _ if boots(vm) || size == in_file => Target::new(in_file, SetBy::File),
+        _ => Target::new(size, SetBy::Unknown),
+    }
+}
+
+/// The targets of the changes of memory that have not ended.
+fn running_targets(vm: &VmView) -> impl Iterator<Item = Mib> {
+    let running = vm
+        .running_changes
+        .iter()
+        .filter(|change| change.method.resource() == Resource::Memory);
+    running.map(|change| Size::from(change.to).to_mib())
+}
+
+fn all_memory(vm: &VmView) -> Mib {
+    vm.memory.ceiling.get().unwrap_or(vm.memory.configured)
+}
+
+/// Whether the balloon of `vm` can still be on its way to [`size_at_start`].
+fn boots(vm: &VmView) -> bool {
+    !vm.resumed && vm.uptime.get().is_some_and(|up| up < MemoryDemand::BOOT)
+}
+
+/// The size in the file, which Proxmox VE gives to the guest at a start (QemuServer.pm: vm_start_nolock).
+pub(crate) fn size_at_start(vm: &VmView) -> Mib {
+    let balloon = vm.memory.balloon.configured;
+    balloon
+        .filter(|size| *size > Mib::ZERO)
+        .unwrap_or(vm.memory.configured)
+}

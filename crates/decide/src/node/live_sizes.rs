@@ -1,0 +1,237 @@
+//! What a plan says about the balloons and the memory limits of containers beside its changes: which guests are read every second,
+//! which shrinks must stop, and which files must follow.
+//!
+//! The agent sets these sizes without `qm` or `pct`. Reclaimed memory leaves no trace in the file. A lasting size, such as one above
+//! the configured size or one of `shrink: always`, is written there as soon as nothing blocks a command.
+
+use std::time::Duration;
+
+use vm_autoscale_model::{
+    Change, FileUpdate, GuestKind, LiveSize, Mib, Moment, Reason, Reclaimed, Resource, SetBy, Size,
+    Snapshot, VmView,
+};
+
+use super::memory::NodeMemory;
+use crate::gates;
+use crate::guest::live::{is_running_out, known_configured_size, memory_method, needs_more};
+use crate::guest::methods::{UsableMethod, usable_method};
+use crate::guest::proposal::Proposal;
+use crate::learned::{Learned, ResourceLearned, size_at_start};
+use crate::readings::is_set_by_agent;
+
+/// The part of the plan for the guests with these `proposals` and `changes`. `node` is `None` if its memory is unknown.
+pub(crate) fn live_sizes(
+    (proposals, changes): (&[Proposal], &[Change]),
+    node: Option<&NodeMemory>,
+    snapshot: &Snapshot,
+    learned: &mut Learned,
+    (now, oldest): (Moment, Duration),
+) -> Reclaimed {
+    let mut all = Reclaimed::default();
+    let is_node_running_out = node.is_some_and(|node| node.pressure().is_running_out);
+    let has_method =
+        |p: &&Proposal| p.verdict.resource == Resource::Memory && p.verdict.method.is_some();
+    for proposal in proposals.iter().filter(has_method) {
+        let Some(vm) = snapshot.vms.get(&proposal.verdict.vm) else {
+            continue;
+        };
+        let state = learned.state(vm.id, Resource::Memory);
+        all.targets
+            .extend(state.balloon.shown(vm).map(|target| (vm.id, target)));
+        let Ok(method) = usable_method(vm, memory_method(vm), now, oldest) else {
+            continue;
+        };
+        let Some(configured) = known_configured_size(vm, &method, snapshot) else {
+            continue;
+        };
+        let guest = Guest {
+            vm,
+            method,
+            configured,
+            proposal,
+            state,
+        };
+        if guest.method.grows_to(configured) {
+            all.configured.insert(vm.id, guest.position(configured));
+        }
+        if guest.can_grow() {
+            all.watched.insert(vm.id);
+        }
+        all.outdated_shrinks
+            .extend(guest.outdated_shrink(is_node_running_out, now));
+
+        let own = Vec::from_iter(changes.iter().filter(|change| change.vm == vm.id));
+        let is_edited = learned
+            .manual_edit_hold(vm.id, Resource::Memory, now, |_| true)
+            .is_some();
+        let update = if vm.memory.auto_ballooning().can_raise() {
+            // pvestatd sets a new target every ten seconds.
+            let is_live = own.iter().all(|change| change.method.moves_balloon());
+            let is_moved = !own.is_empty() || state.balloon.set_by() == SetBy::Agent;
+            (is_live && is_moved && !is_edited).then_some(FileUpdate::StopAutoBallooning)
+        } else {
+            guest
+                .file_update()
+                .filter(|_| own.is_empty() && state.balloon.is_settled(is_edited, now))
+        };
+        let Some(update) = update
+            .filter(|_| vm.running_changes.is_empty() && gates::blocked(vm, snapshot).is_none())
+        else {
+            continue;
+        };
+        let written = match update {
+            FileUpdate::Size(_, size) => size,
+            FileUpdate::RestoreBalloon => vm
+                .configured_options
+                .balloon
+                .unwrap_or(vm.memory.configured),
+            FileUpdate::StopAutoBallooning => size_at_start(vm),
+        };
+        learned
+            .state_mut(vm.id, Resource::Memory)
+            .balloon
+            .record_file_update(written);
+        all.file_updates.push((vm.id, update));
+    }
+    let mut at_stop = returns_at_stop(proposals, node.map_or(Size::ZERO, NodeMemory::spare));
+    at_stop.retain(|change| all.live_size(change).is_some_and(|live| !live.is_lasting));
+    Reclaimed { at_stop, ..all }
+}
+
+/// A guest whose balloon or memory limit can move.
+struct Guest<'a> {
+    vm: &'a VmView,
+    method: UsableMethod,
+    configured: Size,
+    proposal: &'a Proposal,
+    state: &'a ResourceLearned,
+}
+
+impl Guest<'_> {
+    fn position(&self, size: Size) -> Mib {
+        self.method.position_for(size).to_mib()
+    }
+
+    /// Whether the agent would give the guest more memory for a rise.
+    fn can_grow(&self) -> bool {
+        let maximum = self
+            .proposal
+            .verdict
+            .max
+            .map_or(Size::ZERO, Size::from)
+            .min(self.method.ceiling);
+        self.method.grows_to(self.configured)
+            || self.proposal.is_automatic && self.method.grows_to(maximum)
+    }
+
+    /// The size at which a running shrink must stop, because the guest has come to need the rest. On a node that is running out of
+    /// memory, it goes on to the configured size.
+    fn outdated_shrink(&self, is_node_running_out: bool, now: Moment) -> Option<LiveSize> {
+        let vm = self.vm;
+        let (_, target) = self.state.balloon.size_and_target(vm, now)?;
+        let current = self.position(self.method.allocation);
+        let is_agents =
+            !vm.running_changes.is_empty() || self.state.balloon.set_by() == SetBy::Agent;
+        let size = if is_agents && !is_node_running_out {
+            current
+        } else {
+            current.min(self.position(self.configured))
+        };
+        let is_outdated = target < size.into()
+            && needs_more(vm, &self.method, target - self.state.rise.ahead(), 0.5);
+        let stops =
+            (is_agents || is_set_by_agent(vm)) && is_outdated && self.proposal.target.is_none();
+        stops.then_some(LiveSize {
+            vm: vm.id,
+            method: self.method.method,
+            size,
+            is_lasting: false,
+        })
+    }
+
+    /// The update that writes the guest's lasting size to its file, if the file has another one.
+    fn file_update(&self) -> Option<FileUpdate> {
+        let Self {
+            vm,
+            method,
+            proposal,
+            ..
+        } = self;
+        let memory = &vm.memory;
+        let options = &vm.configured_options;
+        let size = method.position.to_mib();
+        let in_file = size_at_start(vm);
+        let present = FileUpdate::Size(method.method, size);
+        let is_within = method.allocation <= self.configured;
+        // DIMMs add to the size of a VM without a change of its balloon.
+        let has_own_ceiling = vm.kind() == GuestKind::Lxc || memory.configured == options.memory;
+        let is_unknown = self.state.balloon.set_by() == SetBy::Unknown
+            && has_own_ceiling
+            && proposal.is_automatic;
+        let is_lasting = self.state.balloon.is_lasting();
+        let may_rise = is_within || is_lasting || is_unknown;
+        if vm.kind() == GuestKind::Lxc {
+            // `pct set` makes the size the hard limit for a moment, so the kernel can kill a program that has reached it by then.
+            let is_at_risk =
+                method.allocation < self.configured && is_running_out(vm, method, self.state);
+            return (in_file < size && may_rise && !is_at_risk).then_some(present);
+        }
+        // A guest has all its memory until its balloon driver runs, which also sends the statistics.
+        proposal.verdict.wanted?;
+        let rests_at_configured = proposal
+            .resting_size
+            .is_some_and(|size| size + method.grain() > self.configured);
+        if is_within && rests_at_configured && has_own_ceiling {
+            let is_pending =
+                |option: &String| ["memory", "balloon", "shares"].contains(&option.as_str());
+            let is_restored = memory.balloon.configured == options.balloon;
+            if proposal.is_automatic && !vm.pending.iter().any(is_pending) {
+                return (!is_restored).then_some(FileUpdate::RestoreBalloon);
+            }
+            if is_restored || in_file <= size {
+                return None;
+            }
+        }
+        // QEMU rounds to pages. Proxmox VE refuses a balloon above a pending `memory`.
+        let differs = if in_file < size {
+            may_rise && in_file + Mib(1) < size
+        } else {
+            (is_lasting
+                || method.allocation >= self.configured && memory.balloon.configured.is_some())
+                && size + Mib(1) < in_file
+        };
+        (differs && memory.balloon.most.is_none_or(|most| size <= most)).then_some(present)
+    }
+}
+
+/// Divides all `spare` memory among the guests below their configured size. A free buffer is useless once the agent has
+/// stopped.
+fn returns_at_stop(proposals: &[Proposal], spare: Size) -> Vec<Change> {
+    let reduced = proposals
+        .iter()
+        .filter(|p| p.verdict.resource == Resource::Memory && p.target.is_none());
+    let reduced = reduced.filter_map(|p| {
+        let adjustment = p.adjustment.as_ref()?;
+        Some((
+            p,
+            &adjustment.method,
+            adjustment.grows_to? - adjustment.method.allocation,
+        ))
+    });
+    let lacking: Size = reduced.clone().map(|(.., lacks)| lacks).sum();
+    let change = |(proposal, method, lacks): (&Proposal, &UsableMethod, Size)| {
+        let to = if spare < lacking {
+            method
+                .valid_sizes
+                .stop_at_most(method.allocation + lacks * (spare / lacking).max(0.0))
+        } else {
+            method.allocation + lacks
+        };
+        let original = method.amount(method.allocation + lacks);
+        method.grows_to(to).then(|| Change {
+            reason: Reason::GetsBack { original },
+            ..proposal.change_to(method, to)
+        })
+    };
+    reduced.filter_map(change).collect()
+}

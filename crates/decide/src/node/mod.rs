@@ -1,0 +1,13 @@
+//! The second stage of a decision: divides the node's CPU and memory among the proposals of its guests.
+//!
+//! [`memory`] is the account of the node's memory, and [`memory_rule`] divides it. [`cpu_capacity`] does both for CPU.
+
+mod balance;
+mod capacity;
+pub(crate) mod cpu_capacity;
+mod division;
+pub(crate) mod full_node;
+pub(crate) mod live_sizes;
+pub(crate) mod memory;
+pub(crate) mod memory_rule;
+pub(crate) mod overcommit;

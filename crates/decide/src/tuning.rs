@@ -1,0 +1,103 @@
+//! The numbers of the rules for memory that apply with every policy, each with its unit and its reason.
+
+use std::time::Duration;
+
+use vm_autoscale_model::{Mib, Size};
+
+// Balloons.
+
+/// The MiB that one balloon frees in a second, as recorded in emulation. All balloons move at once.
+pub const BALLOON_FREES: f64 = 149.0;
+/// The MiB a second up to which a balloon keeps pace with a rising need. Emulated ones returned 215 to 292.
+pub(crate) const KEEPS_PACE: f64 = 150.0;
+/// A size that has not changed for this long is at rest.
+pub(crate) const AT_REST: Duration = Duration::from_secs(5);
+/// The time after a move of the balloon in which the guest's statistics can still count the reclaim that it caused: two polls of
+/// Proxmox VE, and a second for the rounding of their time.
+pub(crate) const RECLAIM_SHOWS: Duration = Duration::from_secs(5);
+/// How long the scale-up after a deflation waits for free memory. After that, a guest that has not deflated further may shrink.
+pub(crate) const FOLLOWS_DEFLATION: Duration = Duration::from_secs(600);
+/// The delay until the file gets a size that the agent has set. In a rise, the next scale-up comes first.
+pub(crate) const FILE_FOLLOWS_AFTER: Duration = Duration::from_secs(2);
+/// The same for a size of unknown origin, which may be a balloon that is still inflating.
+pub(crate) const FILE_FOLLOWS_UNKNOWN_AFTER: Duration = Duration::from_secs(30);
+
+// Rises of the need.
+
+/// A rise is expected to go on by this multiple of what it has risen. For its first reading that is three seconds: the delay from an
+/// allocation until the balloon has moved.
+pub(crate) const RISE_GOES_ON: f64 = 3.0;
+/// The seconds of a rise that count for this: two, and twenty if it outruns the balloon, which must then start early.
+pub(crate) const SLOW_RISE_COUNTS: f64 = 2.0;
+pub(crate) const FAST_RISE_COUNTS: f64 = 20.0;
+/// A step of the need below this is a rise only as far as the step before it was one. Linux counts the first page cache, up to its
+/// low watermark, as not available (mm/show_mem.c: si_mem_available), which was a step of 48 MiB in a guest of 2 GiB.
+pub const SMALL_STEP: Mib = Mib(100);
+/// A rise of at most this size that has ended is a small job, for which the margin is enough. For [`SMALL_JOB_RECURS`], no fast rise
+/// counts until it is larger than that job.
+pub(crate) const SMALL_JOB: Mib = Mib(512);
+pub(crate) const SMALL_JOB_RECURS: Duration = Duration::from_secs(3600);
+/// One scale-up covers this many seconds of a rise, so a short burst takes little from the node.
+pub(crate) const STEP_COVERS: f64 = 4.0;
+/// The balloon gets its next target when less than this many seconds of the rise are left of the last one, so that it never stops.
+pub(crate) const NEXT_STEP_BEFORE: f64 = 2.0;
+/// Memory that was given ahead of a rise goes back when the rise has paused for this long.
+pub(crate) const UNUSED_AFTER: Duration = Duration::from_secs(120);
+/// If an obstacle prevents that for this long, the policy decides. It is the window of `adaptive`.
+pub(crate) const UNUSED_EXPIRES: Duration = Duration::from_secs(3 * 3600);
+
+// OOM kills.
+
+/// If the usage was above this fraction of the allocation, and drops by [`DROP_OF_KILL`] of it between two ticks, the kernel has killed
+/// a program.
+pub(crate) const NEARLY_FULL: f64 = 0.9;
+pub(crate) const DROP_OF_KILL: f64 = 0.15;
+/// The same if a fast rise would have filled the guest within this many seconds after its last reading.
+pub(crate) const UNSEEN_RISE: f64 = 2.0;
+/// The time for which the scale-up after a kill waits for capacity on the node.
+pub(crate) const GROWTH_WAITS: Duration = Duration::from_secs(600);
+/// The time for which a counted kill waits for the confirmation of the node, whose readings are 5 s apart.
+pub(crate) const CONFIRMED_WITHIN: Duration = Duration::from_secs(15);
+
+// What a guest keeps.
+
+/// The smallest change that is worth making for the node.
+pub(crate) const WORTHWHILE: Mib = Mib(512);
+/// The memory above its margin that a VM keeps when it shrinks for pvestatd's target, so that a small rise causes no scale-up. Below
+/// the node's reserve, every VM keeps half of it.
+pub(crate) const ABOVE_MARGIN: Mib = Mib(512);
+/// A VM without `deflate-on-oom` goes below this fraction of its configured size only after others have shrunk. A program that
+/// outruns the balloon depends on the memory that the guest still has.
+pub(crate) const DEEP_BELOW: f64 = 0.75;
+/// The memory beyond earlyoom's threshold, which gives a scale-up the time to arrive.
+pub(crate) const EARLYOOM_LEAD: Mib = Mib(256);
+/// The smallest allowance for memory that a guest's kernel reserves without writing to it, for example for a crash kernel. The
+/// allowance is an eighth of the guest's memory, but at least this.
+pub(crate) const RESERVED_LEAST: Mib = Mib(512);
+/// The time after an undone shrink in which a container reads the files again that the shrink has dropped.
+pub(crate) const CACHE_REFILL: Duration = Duration::from_secs(60);
+/// The time for which a guest keeps a page cache that was too small: the window of `adaptive`.
+pub(crate) const CACHE_KEPT: Duration = Duration::from_secs(3 * 3600);
+/// The same if the reads came within [`CACHE_MISSED_AFTER_SHRINK`] of a shrink, which has then caused them.
+pub(crate) const CACHE_KEPT_AFTER_SHRINK: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const CACHE_MISSED_AFTER_SHRINK: Duration = Duration::from_secs(3600);
+/// The smallest scale-up for a page cache that is worth a change.
+pub(crate) const CACHE_STEP: Mib = Mib(256);
+/// The memory that a cache leaves free on the NUMA nodes to which its VM is bound, as on a large node.
+pub(crate) const NUMA_RESERVE: Mib = Mib::gib(2);
+
+// The node.
+
+/// The buffer as a fraction of the node, and its range. It lets a VM get reclaimed memory back without waiting for another to shrink.
+pub(crate) const BUFFER: f64 = 0.04;
+pub(crate) const BUFFER_RANGE: (Mib, Mib) = (Mib::gib(1), Mib::gib(16));
+/// The fraction of the buffer that may be missing without a change, and below which the buffer counts as gone.
+pub(crate) const SLACK: f64 = 0.25;
+/// With this fraction of the node available, swapping and stalls come from a container at its own limit.
+pub(crate) const CLEARLY_AVAILABLE: f64 = 0.2;
+/// The memory that one balloon frees in the 20 seconds in which a starting VM fills 8 GiB.
+pub(crate) const FREED_DURING_START: Size = Size(BALLOON_FREES * 20.0);
+/// The wait between two shrinks that belong together: long enough for two readings at the new size.
+pub(crate) const BETWEEN_STEPS: Duration = Duration::from_secs(10);
+/// After the agent has reclaimed memory, it returns no spare memory for this long.
+pub(crate) const LEAST_CALM: Duration = Duration::from_secs(30);
