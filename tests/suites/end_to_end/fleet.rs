@@ -128,5 +128,8 @@ fn manage_says_what_the_guest_gets_and_when() {
         .collect();
     insta::assert_snapshot!("manage_one", screens);
     let silent = node.agent(["manage", "106"]).succeeded().stdout;
-    assert!(silent.contains("memory    not known yet: "), "{silent}");
+    assert!(
+        silent.contains("the range of memory is not known yet: "),
+        "{silent}"
+    );
 }

@@ -128,18 +128,23 @@ fn no_command_takes_needed_memory_from_a_vm_after_its_release() {
         node.vm(101).balloon_mib > 3900
     });
     let release = node.agent(["release", "101"]);
-    let reported = "balloon is not restored to 2 GiB";
     assert!(
-        release.code == Some(3) && release.stdout.contains(reported),
+        release.code == Some(3) && release.stdout.contains("is not reduced to 2 GiB"),
         "{release:?}"
     );
-    let again = "`vm-autoscale release 101`";
-    for command in [&["doctor"][..], &["doctor", "101"]] {
-        let doctor = node.agent(command.iter().copied());
-        assert_eq!(doctor.code, Some(3), "{doctor:?}");
-        assert!(doctor.stdout.contains(again), "{doctor:?}");
-        assert!(!doctor.stdout.contains("--balloon"), "{doctor:?}");
-    }
+    assert!(node.conf(101).contains("balloon: 2048\n"));
+    assert!(!node.agent(["doctor", "101"]).stdout.contains("--balloon"));
+    assert_eq!(node.agent(["release", "101"]).code, Some(3));
+    assert!(node.vm(101).balloon_target_mib > 3900 && node.vm(101).oom_kills == 0);
+
+    node.set_load(101, |load| load.memory_mib = 500.0.into());
+    eventually(
+        "a release takes the memory that is no longer needed",
+        || {
+            node.agent(["release", "101"]);
+            node.vm(101).balloon_target_mib == 2048
+        },
+    );
 }
 
 #[test]

@@ -32,6 +32,7 @@ mod kills;
 mod ledger;
 mod manual;
 mod matrix;
+mod memory_growth;
 mod memory_return;
 mod method_changes;
 mod methods;

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
+use crate::support::scenario::{Curve, Ramp};
 use crate::support::{self, Daemon, Node, Vm, eventually};
 
 /// The commands that build or install the program. `tests/suites/package` covers them.
@@ -277,8 +278,15 @@ fn the_task_with_thresholds_scales_both_ways_and_tells_gotify() {
         node.vm(101).balloon_mib < 4400
     });
 
+    // A faster rise would get its memory before the threshold.
+    let rise = Ramp {
+        from: 500.0,
+        to: 3300.0,
+        over_s: 60.0,
+        after_s: 0.0,
+    };
     node.set_load(101, |load| {
-        (load.cpu, load.memory_mib) = (7.5.into(), 3300.0.into())
+        (load.cpu, load.memory_mib) = (7.5.into(), Curve::Ramp(rise))
     });
     eventually("the VM grows", || {
         let vm = node.vm(101);

@@ -42,7 +42,9 @@ fn reduced(vm: Vm) -> (Node, Daemon) {
         "{QUICK}{GIVES_BACK}    memory: {{min: 1536MiB, low: 40%}}\n"
     ));
     let daemon = node.daemon();
-    daemon.says("→ 1.5 GiB");
+    eventually("the file has followed the shrink", || {
+        in_file(&node) == Some(1536)
+    });
     (node, daemon)
 }
 
@@ -145,41 +147,34 @@ fn a_vm_gets_its_memory_back_while_etc_pve_hangs() {
 fn a_slow_qm_neither_delays_returning_memory_nor_takes_it_back() {
     let (node, daemon) = reduced(ordinary());
     node.faults("- {command: qm, args: set 101, do: hang}\n");
-    node.set_load(101, |load| load.memory_mib = Curve::Constant(950.0));
+    node.agent(["hint", "101", "--memory", "2GiB"]).succeeded();
     eventually("the command for the file runs", || !node.fired().is_empty());
     let first = node.commands().pop().unwrap();
-    rise(&node);
+    node.agent(["hint", "101", "--memory", "3GiB"]).succeeded();
     // The first command would set the size of the first return of memory, so it has ended, and a later one has started.
     let size = |command: &[String]| command[4].parse::<u64>().unwrap();
     eventually("the next command runs", || {
         size(&node.commands().pop().unwrap()) > size(&first)
     });
+    assert!(node.vm(101).balloon_mib >= 3072);
     node.faults("");
-    node.set_load(101, |load| load.memory_mib = Curve::Constant(3300.0));
     daemon.kill_commands();
+    node.agent(["hint", "101", "--memory", "3584MiB"])
+        .succeeded();
     catches_up(&node, daemon, &ordinary());
 }
 
 #[test]
-fn a_shrink_whose_qm_is_slow_does_not_take_what_the_guest_has_come_to_need() {
-    let node = Node::with([ordinary()]);
-    node.write_config(&format!("{QUICK}{GIVES_BACK}"));
-    node.faults("- {command: qm, args: set 101, times: 1, do: hang}\n");
-    let daemon = node.daemon();
-    eventually("the shrink has begun", || !node.fired().is_empty());
-    node.set_load(101, |load| load.memory_mib = Curve::Constant(3200.0));
-    let is_changing = |state: &serde_json::Value| {
-        state["agent"]["figures"]["slots"]
-            != serde_json::json!({"all": 4, "taken": 0, "waiting": 0})
-    };
-    daemon.eventually("the command runs", is_changing);
-    support::eventually_within(
-        std::time::Duration::from_secs(90),
-        "the command is killed before its time limit",
-        || daemon.state().is_some_and(|state| !is_changing(&state)),
-    );
-    assert_eq!((node.vm(101).balloon_mib, node.vm(101).oom_kills), (OWN, 0));
-    assert!(!daemon.log().contains("WARN"), "{}", daemon.log());
+fn a_late_update_of_the_file_does_not_undo_a_newer_shrink() {
+    let (node, daemon) = reduced(ordinary());
+    node.faults("- {command: qm, args: set 101, times: 1, do: delay, seconds: 12}\n");
+    node.agent(["hint", "101", "--memory", "3GiB"]).succeeded();
+    eventually("the command for the file runs", || !node.fired().is_empty());
+    node.agent(["hint", "101", "--withdraw"]).succeeded();
+    eventually("the VM is reduced again", || {
+        node.vm(101).balloon_target_mib == 1536 && in_file(&node) == Some(1536)
+    });
+    assert!(!daemon.log().contains("by hand"), "{}", daemon.log());
 }
 
 #[test]

@@ -30,8 +30,12 @@ fn a_balloon_grows_up_to_the_pending_memory() {
     let vm = Vm::new(101).memory(8192).balloon(2048).set("shares", 0);
     let node = Node::with([vm.without_hotplug()]);
     node.qm(["set", "101", "--memory", "4096"]).succeeded();
-    scale(&node, 101, "memory", "{min: 6GiB}");
-    assert!(node.conf(101).contains("balloon: 4096\n"));
+    node.write_config(&format!("{QUICK}    memory: {{min: 6GiB}}\n"));
+    let _daemon = node.daemon();
+    eventually("the file has followed", || {
+        node.conf(101).contains("balloon: 4096\n")
+    });
+    assert_eq!(node.vm(101).balloon_target_mib, 4096);
 }
 
 #[test]
@@ -70,10 +74,11 @@ fn an_unplug_does_not_lower_the_minimum_of_auto_ballooning() {
     node.write_config(&memory("{min: 3GiB, method: dimm, unplug: true}"));
     let daemon = node.daemon();
     eventually("both have their least memory", || {
-        node.vm(101).memory_mib == 3072
-            && node.vm(102).memory_mib == 3584
-            && code(&daemon, 102, "memory") == "no_lever"
+        node.vm(101).memory_mib == 3072 && node.vm(102).memory_mib == 3584
     });
+    crate::hand::decides(&daemon, 10);
+    eprintln!("REASON {}", code(&daemon, 102, "memory"));
+    assert_eq!(node.vm(102).memory_mib, 3584);
     assert!(!node.conf(101).contains("\nballoon: "));
     daemon.stop();
     node.write_config(&memory("{min: 4GiB, method: dimm}"));

@@ -120,7 +120,7 @@ fn two_commands_give_every_guest_its_size_and_the_undo_restores_every_file() {
         files | diff $PVE_SIM_ROOT/before -
     "#;
     let (text, printed) = play(&[], script);
-    let expected = "the preview ends with 3\nmemory: 8192\nballoon: 6144\n";
+    let expected = "the preview ends with 3\nmemory: 8192\nballoon: 6222\n";
     assert_eq!(text, expected, "{printed}");
 }
 

@@ -27,7 +27,7 @@ use support::{Node, Vm, eventually_within, pause};
 use vm_autoscale_act::{Executor, ExecutorUpdate};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    Amount, Change, ChangeResult, Cores, Method, Mib, Outcome, Reason, VmName,
+    Amount, Change, ChangeResult, Cores, LiveSize, Method, Mib, Outcome, Reason, VmName,
 };
 use vm_autoscale_pve::{CommandLimits, Qm};
 
@@ -219,7 +219,7 @@ fn worker(root: PathBuf, vm: u32, seed: u64, made: &AtomicUsize, record: &Mutex<
         let before = truth(&root).vms.remove(&vm).unwrap();
         let change = change(&mut dice, vm, &before);
         let (sender, mut reports) = tokio::sync::mpsc::unbounded_channel();
-        runtime.block_on(executor.carry_out(None, vec![change], &["autoscale".into()], sender));
+        runtime.block_on(make(&executor, change, sender));
         while let Ok(report) = reports.try_recv() {
             if let ExecutorUpdate::Done(done) = report {
                 let after = after(&root, vm, &done);
@@ -229,6 +229,30 @@ fn worker(root: PathBuf, vm: u32, seed: u64, made: &AtomicUsize, record: &Mutex<
                     .done
                     .push((*done, before.clone(), after));
             }
+        }
+    }
+}
+
+/// Makes `change` in the way that the daemon chooses for its method.
+async fn make(
+    executor: &Executor,
+    change: Change,
+    reports: tokio::sync::mpsc::UnboundedSender<ExecutorUpdate>,
+) {
+    match (change.method, change.to) {
+        (method @ Method::Balloon, Amount::Memory(size)) => {
+            let live = LiveSize {
+                vm: change.vm,
+                method,
+                size,
+                is_lasting: true,
+            };
+            executor.set_live(change, live, reports).await;
+        }
+        _ => {
+            executor
+                .carry_out(None, vec![change], &["autoscale".into()], reports)
+                .await
         }
     }
 }

@@ -143,9 +143,10 @@ fn a_file_that_an_earlier_version_has_reduced_is_restored_while_the_vm_stays_red
         "{QUICK}{GIVES_BACK}    memory: {{min: 2560MiB, low: 40%}}\n"
     ));
     let daemon = node.daemon();
-    daemon.says("→ 2.5 GiB");
+    eventually("the file has followed", || {
+        node.conf(101).contains("balloon: 2560\n")
+    });
     assert!(daemon.stop().success());
-    assert!(node.conf(101).contains("balloon: 2560\n"));
 
     node.qm(["start", "102"]).succeeded();
     node.write_config(&config);

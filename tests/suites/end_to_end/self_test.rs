@@ -94,6 +94,8 @@ fn nothing_is_created_without_confirmation_kernel_quorum_or_memory() {
 #[test]
 fn a_change_counts_only_if_the_guest_sees_it() {
     let (node, console) = with_kernel(Node::with([]));
+    // The program in the test VM brings new vCPUs online.
+    node.behave(VM, |guest| guest.onlines_vcpus = true);
     node.write("dev/kvm", "");
     let mut test = booting(&node);
     assert!(node.conf(VM).contains("kvm: 1\n"));

@@ -1,6 +1,6 @@
-//! The upper bounds on the rates of failures. They hold for the fixed seeds; [`Kind::is_forbidden`] holds for any.
+//! The upper bounds on the rates of failures. They hold for the default seeds; [`Kind::is_forbidden`] holds for any.
 //!
-//! A bound is about a quarter above the higher of the rates for the two sets of fixed seeds.
+//! A bound is about a quarter above its rate, and leaves room for one more case.
 
 use vm_autoscale_twin::Run;
 use vm_autoscale_twin::judge::{Findings, GuestCause, Kind, Rise};

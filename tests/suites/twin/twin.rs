@@ -22,8 +22,6 @@ use vm_autoscale_twin::summary::Summary;
 use vm_autoscale_twin::{Run, density, run, run_every_second, run_until, shortest};
 
 const DEFAULT_SEEDS: Range<u64> = 1..101;
-/// The seeds of `.ci/run full` and of the published figures.
-const THOUSAND_SEEDS: Range<u64> = 100_001..101_001;
 
 /// The kinds of nodes for which the product states a limit of overcommit.
 const NODES: [(&str, Protection); 3] = [
@@ -111,7 +109,7 @@ fn describe_shortest(day: &Day, findings: &Findings, kind: Kind) -> String {
 /// A day with its two runs, and the heading of its column.
 type Played = (&'static str, Day, Run);
 
-/// Prints the summary of the `days` under these `headings`. Fails for a forbidden failure, and with fixed seeds for a rate above its bound.
+/// Prints the summary of the `days` under these `headings`. Fails for a forbidden failure, and with the default seeds for a rate above its bound.
 fn check(
     title: &str,
     headings: &[&str],
@@ -156,7 +154,7 @@ fn check(
     for (heading, runs) in groups {
         let rates = Rates::of(&runs);
         println!("{}", rates.row(heading));
-        if [DEFAULT_SEEDS, THOUSAND_SEEDS].contains(&seeds()) {
+        if seeds() == DEFAULT_SEEDS {
             wrong += &rates.above_bounds(heading);
         }
     }

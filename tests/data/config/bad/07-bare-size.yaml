@@ -1,5 +1,5 @@
 profiles:
   default:
     memory:
-      min: 1024
+      min: 100
       max: 16

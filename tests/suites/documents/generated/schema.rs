@@ -213,7 +213,6 @@ mod tests {
             "01-unknown-top-level-key",
             "02-misspelt-key",
             "03-wrong-level",
-            "07-bare-size",
             "10-bare-duration",
             "13-bare-percentage",
             "15-cores-with-unit",

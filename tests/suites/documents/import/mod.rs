@@ -153,7 +153,7 @@ fn a_vm_keeps_its_rule_its_limits_and_its_scaled_resources() {
     );
     assert_eq!(web.cpu.rule.high, Percent::whole(90));
     assert_eq!(web.memory.rule.low, Percent::whole(35));
-    assert_eq!(web.cooldown.up.as_secs(), 900);
+    assert_eq!(web.cooldown.up.as_secs(), 1);
     assert_eq!(web.cooldown.down.as_secs(), 1800);
     assert_eq!(vm(&settings, 102).cpu.method, CpuMethod::Off);
     let notify = loaded("every-key.yaml").notify;

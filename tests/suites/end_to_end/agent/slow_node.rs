@@ -5,7 +5,7 @@ use nix::sys::signal::Signal;
 use super::support::container::Ct;
 use super::support::scenario::MonitorState;
 use super::support::{Node, QUICK, Vm, eventually, library};
-use super::{code, log_of, resource_state};
+use super::{code, log_of};
 
 #[test]
 fn a_vm_whose_monitor_always_misses_the_usual_limit_gets_memory() {
@@ -26,7 +26,7 @@ fn a_vm_whose_monitor_always_misses_the_usual_limit_gets_memory() {
 }
 
 #[test]
-fn a_vcpu_that_a_booting_guest_has_not_started_is_no_partial_change() {
+fn a_vcpu_that_the_guest_has_not_started_is_a_partial_change_also_during_a_boot() {
     let vm = |id, uptime| {
         let vm = Vm::new(id).vcpus(3).up_for(uptime);
         vm.guest(|guest| (guest.onlines_vcpus, guest.balloon_driver) = (false, false))
@@ -34,12 +34,15 @@ fn a_vcpu_that_a_booting_guest_has_not_started_is_no_partial_change() {
     let node = Node::with([vm(101, 5.0), vm(102, 3600.0)]);
     node.write_config(&format!("{QUICK}    cpu: {{min: 4}}\n"));
     let daemon = node.daemon();
-    for (vm, outcome) in [(101, "applied"), (102, "partial")] {
-        eventually("the change has ended", || {
-            !resource_state(&daemon, vm, "cpu")["last"].is_null()
-        });
-        let last = resource_state(&daemon, vm, "cpu")["last"].clone();
-        assert!(last["outcome"].to_string().contains(outcome), "{last}");
+    for vm in [101, 102] {
+        let name = format!("VM {vm} (vm{vm}): vCPUs 3 → 4");
+        daemon.says(&name);
+        let log = daemon.log();
+        assert!(
+            log.lines()
+                .any(|line| line.contains(&name) && line.contains("partial")),
+            "{log}"
+        );
     }
 }
 

@@ -214,7 +214,9 @@ fn no_memory_is_taken_from_a_vm_while_its_need_is_unknown() {
     eventually("the VM is small", || node.vm(101).balloon_mib == 1536);
     node.write_config(&format!("{QUICK}    memory: {{min: 3GiB}}\n"));
     let daemon = node.daemon();
-    eventually("the VM has grown", || node.vm(101).balloon_mib >= 3072);
+    eventually("the file has followed the scale-up", || {
+        node.conf(101).contains("balloon: 3072\n")
+    });
     daemon.stop();
 
     let monitor = |state| node.control(&Command::Monitor { vm: 101, state });

@@ -245,7 +245,7 @@ fn manage_says_what_a_vm_can_reach_and_prepares_the_rest() {
     assert!(!manage("").contains("prepare"));
     let text = manage("--cpu ..200%");
     assert!(
-        text.contains("only 2 cores now, not its maximum of 4 cores"),
+        text.contains("CPU can reach 2 of the 4 cores that you allow"),
         "{text}"
     );
     assert!(
@@ -255,15 +255,14 @@ fn manage_says_what_a_vm_can_reach_and_prepares_the_rest() {
     assert!(!node.conf(101).contains("[PENDING]"));
     let text = manage("--prepare");
     assert!(
-        text.contains("After its next power cycle, it can reach 4 cores"),
+        text.contains("2 of the 4 cores that you allow. Run `qm reboot 101`."),
         "{text}"
     );
-    assert!(text.ends_with(" qm reboot 101"), "{text}");
     power_cycle(&node, 101);
     node.await_boot(101);
     let text = manage("");
     assert!(
-        text.contains("It can reach its maximum of 4 cores now"),
+        text.contains("CPU can reach the 4 cores that you allow"),
         "{text}"
     );
 }

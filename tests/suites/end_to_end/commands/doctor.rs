@@ -41,15 +41,18 @@ fn doctor_finds_a_prepared_vm_well_and_says_what_each_method_does() {
 }
 
 #[test]
-fn doctor_names_the_exact_line_that_unlocks_more_and_exits_3() {
+fn doctor_names_the_step_that_unlocks_more_and_exits_3() {
     let vm = Vm::new(101).without_hotplug().cores(2).memory(2100);
     let node = Node::with([vm.balloon(2100)]);
     let limits = MORE_OF_BOTH.replace("16GiB", "16GiB, method: dimm");
     node.write_config(&format!("{QUICK}{limits}"));
     let run = node.agent(["doctor", "101"]);
     assert_eq!(run.code, Some(3), "{run:?}");
+    let step = "of the 8 cores that you allow. Run `vm-autoscale manage 101 --prepare`";
+    assert!(run.stdout.contains(step), "{}", run.stdout);
     let line = "qm set 101 --hotplug network,disk,cpu,memory,usb --cores 8 --vcpus 2 --numa 1 --memory 2560";
-    assert!(run.stdout.contains(line), "{}", run.stdout);
+    let shown = node.agent(["prepare", "101"]).stdout;
+    assert!(shown.contains(line), "{shown}");
 }
 
 #[test]

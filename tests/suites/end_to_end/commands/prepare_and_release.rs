@@ -52,9 +52,12 @@ fn prepare_uses_the_maximum_of_an_unmanaged_vm_and_reports_a_vm_that_would_not_s
     let node = Node::with([vm(101), vm(102)]);
     node.set_conf(102, "cores", Some("32"));
     node.write_config("vms: {101: {cpu: {max: 4}}}\n");
-    for command in ["prepare", "doctor"] {
+    for (command, words) in [
+        ("prepare", "--cores 4"),
+        ("doctor", "2 of the 4 cores that you allow"),
+    ] {
         let shown = node.agent([command, "101"]).stdout;
-        assert!(shown.contains("--cores 4"), "{shown}");
+        assert!(shown.contains(words), "{shown}");
     }
     let refused = node.agent(["prepare", "102"]);
     assert_eq!(refused.code, Some(3), "{refused:?}");

@@ -1,6 +1,8 @@
 //! Tests of a prepared VM that other tools edit, copy and roll back, and of an undo at any time.
 
-use super::prepare_fleet::{LIMITS, plain, power_cycle, run, set_pending, sorted, started};
+use super::prepare_fleet::{
+    LIMITS, PREPARED_SIZE, plain, power_cycle, run, set_pending, sorted, started,
+};
 use crate::hand::decides;
 use crate::support::{Node, Vm, eventually};
 
@@ -58,7 +60,7 @@ fn a_command_that_repairs_shares_takes_back_the_unneeded_memory_from_auto_balloo
     run(&node, "prepare 101 103 --yes");
     run(&node, "release 102 --offline");
     eventually("only VM 103 keeps the memory", || {
-        targets() == [4096, 4096, 6144]
+        targets() == [PREPARED_SIZE, PREPARED_SIZE, 6144]
     });
     assert_eq!(node.vm(103).oom_kills, 0);
 }
@@ -74,7 +76,7 @@ fn the_agent_repairs_its_values_after_a_playbook_and_after_terraform() {
     qm(&node, "set 101 --cores 2");
     qm(
         &node,
-        "set 102 --memory 6144 --balloon 4096 --delete shares",
+        "set 102 --memory 6144 --balloon 4151 --delete shares",
     );
     decides(&daemon, 3);
     assert!(doctor(&node, 101).contains("the VM would not start"));
@@ -207,7 +209,7 @@ fn an_undo_and_a_release_give_the_same_vm_in_either_order() {
     for (vm, original) in (101..).zip(original) {
         assert_eq!(
             (node.vm(vm).vcpus, node.vm(vm).balloon_target_mib),
-            (2, 4096),
+            (2, PREPARED_SIZE),
             "{vm}"
         );
         power_cycle(&node, vm);

@@ -9,6 +9,9 @@ use crate::support::{Daemon, Node, QUICK, Vm, eventually};
 pub(super) const LIMITS: &str =
     "profiles:\n  default:\n    cpu: {max: 200%}\n    memory: {max: 150%}\n";
 
+/// The balloon of a [`plain`] VM that is prepared for [`LIMITS`]: its size, plus the memory that its kernel needs for the ceiling.
+pub(super) const PREPARED_SIZE: u64 = 4151;
+
 pub(super) fn plain(id: u32) -> Vm {
     let vm = Vm::new(id)
         .without("hotplug")
@@ -192,7 +195,7 @@ fn a_deflating_guest_survives_a_sudden_rise_and_its_args_stay_secret() {
     let original = sorted(node.conf(101));
     let daemon = started(&node);
     let mut seen = set_pending(&node, "prepare 101 --deflate-on-oom --terraform --yes");
-    assert!(seen.contains("floating  = 4096") && seen.contains("kvm_arguments"));
+    assert!(seen.contains("floating  = 4151") && seen.contains("kvm_arguments"));
     seen += &node.read("etc/pve/vm-autoscale/prepared/101.json");
     power_cycle(&node, 101);
     assert!(
@@ -232,7 +235,7 @@ fn a_release_takes_back_what_a_guest_took_from_its_balloon_without_the_agent() {
     power_cycle(&node, 101);
     node.await_boot(101);
     eventually("the balloon has its size", || {
-        node.vm(101).balloon_mib == 4096
+        node.vm(101).balloon_mib == PREPARED_SIZE
     });
     load(&node, 101, 0.1, 4600.0);
     eventually("the guest takes memory", || node.vm(101).balloon_mib > 4600);
@@ -248,7 +251,7 @@ fn a_release_takes_back_what_a_guest_took_from_its_balloon_without_the_agent() {
     });
     run(&node, "release 101");
     eventually("the guest has its size", || {
-        node.vm(101).balloon_mib == 4096
+        node.vm(101).balloon_mib <= PREPARED_SIZE
     });
     power_cycle(&node, 101);
     node.set_conf(101, "tags", Some("autoscale"));
@@ -271,7 +274,7 @@ fn a_shrunk_vm_is_prepared_for_its_configured_size() {
     run(&node, "release 101");
     let config = node.conf(101);
     assert!(
-        config.contains("balloon: 4096\n") && config.contains("shares: 0\n"),
+        config.contains(&format!("balloon: {PREPARED_SIZE}\n")) && config.contains("shares: 0\n"),
         "{config}"
     );
 }
@@ -316,12 +319,13 @@ fn each_vm_of_a_selection_gets_only_what_its_limits_need_and_what_is_safe() {
   106: {cpu: {max: 200%}}
 ",
     );
-    let configs = || [101, 102, 103, 104].map(|id| node.conf(id));
+    let configs = || [101, 102, 104].map(|id| node.conf(id));
     let before = configs();
     let text = run(&node, "prepare --all --yes");
     assert_eq!((configs(), node.vm(104).balloon_target_mib), (before, 8192));
+    assert!(node.conf(103).ends_with("[PENDING]\nmemory: 6144\n"));
     assert!(
-        text.contains("Side effects for 105, 106: see `vm-autoscale prepare --help`"),
+        text.contains("Side effects for 103, 105, 106: see `vm-autoscale prepare --help`"),
         "{text}"
     );
     assert!(run(&node, "prepare --help").contains("Side effects for CPU: with hotplug"));

@@ -70,7 +70,7 @@ fn ranges_and_rare_commands_are_only_in_the_long_help() {
 }
 
 #[test]
-fn the_reboot_is_the_last_line_of_manage_and_of_status() {
+fn manage_names_the_reboot_with_the_range_and_status_in_its_last_line() {
     let node = Node::with([Vm::new(101).without_hotplug().cores(2).without("tags")]);
     node.write_config(QUICK);
     let daemon = node.daemon();
@@ -79,7 +79,10 @@ fn the_reboot_is_the_last_line_of_manage_and_of_status() {
     let text = run(&node, "manage 101 --max-cpu 4 --prepare")
         .succeeded()
         .stdout;
-    assert!(ends_with_reboot(&text), "{text}");
+    assert!(
+        text.contains("that you allow. Run `qm reboot 101`."),
+        "{text}"
+    );
     eventually("status names the reboot", || {
         ends_with_reboot(&run(&node, "status").stdout)
     });

@@ -23,6 +23,9 @@ fn growing_container(faults: &str) -> (Node, Daemon) {
 #[test]
 fn a_release_stops_at_the_memory_that_an_admin_sets_between_its_steps() {
     let (node, daemon) = growing_container("");
+    eventually("the file has followed", || {
+        node.ct_conf(200).contains("memory: 3072\n")
+    });
     applied(&daemon, 200, "memory");
     node.faults("- {command: pct, args: --memory, at: end, do: delay, seconds: 5, times: 1}\n");
     let _release = node.beside(["release", "200"]);
@@ -110,10 +113,9 @@ fn the_second_change_of_apply_keeps_a_size_that_an_admin_sets_during_the_first()
 #[test]
 fn a_late_write_of_the_agent_does_not_become_the_configured_memory() {
     let (node, daemon) = growing_container(
-        "- {command: pct, args: --memory 3072, do: fail, text: 'no space left', code: 255, times: 1}\n\
-         - {command: pct, args: --memory 3072, do: delay, seconds: 20, times: 1}\n",
+        "- {command: pct, args: --memory 3072, do: delay, seconds: 20, times: 1}\n",
     );
-    daemon.says("partial");
+    await_faults(&node, 1);
     // The agent compares the configuration with the baseline until this edit has settled, which is during the late write.
     // The new notes leave no capacity for the agent's line, which would also name the author of the value.
     let notes = "x".repeat(8190);

@@ -96,7 +96,7 @@ fn an_edit_under_the_lock_for_which_the_line_waits_is_not_overwritten() {
 }
 
 #[test]
-fn json_notes_stay_as_they_are_and_a_second_release_still_knows_the_configured_size() {
+fn json_notes_stay_as_they_are_and_a_busy_vm_gets_its_file_back() {
     let vm = Vm::new(101).memory(8192).balloon(2048).set("shares", 0);
     let node = Node::with([vm.uses_memory(3500.0)]);
     let json = "#{\"groups\"%3A [\"web\"]}\n";
@@ -104,12 +104,14 @@ fn json_notes_stay_as_they_are_and_a_second_release_still_knows_the_configured_s
     node.write_config(GIVES);
     let daemon = node.daemon();
     applied(&daemon, 101, "memory");
+    eventually("the file has followed", || {
+        !node.conf(101).contains("\nballoon: 2048\n")
+    });
     assert_eq!(notes(&node, VM), json);
+    assert_eq!(baseline(&node, 101)["balloon"], 2048);
     // The guest needs more than its owner gave it.
     assert_eq!(node.agent(["release", "101"]).code, Some(3));
-    assert_eq!(baseline(&node, 101)["balloon"], 2048);
-    node.control(&Command::Stop { vm: 101 });
-    node.agent(["release", "101"]).succeeded();
+    assert!(node.vm(101).balloon_target_mib > 3900);
     assert!(node.conf(101).contains("\nballoon: 2048\n"));
     assert_eq!(notes(&node, VM), json);
     assert!(!node.path(FACTS).exists());

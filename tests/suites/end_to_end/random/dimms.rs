@@ -28,9 +28,9 @@ fn change_memory(root: &Path, steps: &[(Method, u64, u64)]) -> Vec<Outcome> {
         reason: Reason::Fits,
     });
     let (sender, mut reports) = tokio::sync::mpsc::unbounded_channel();
-    let (runtime, tags) = (runtime(), ["autoscale".into()]);
+    let runtime = runtime();
     for change in changes {
-        runtime.block_on(executor.carry_out(None, vec![change], &tags, sender.clone()));
+        runtime.block_on(make(&executor, change, sender.clone()));
     }
     let mut outcomes = Vec::new();
     while let Ok(report) = reports.try_recv() {

@@ -63,7 +63,7 @@ fn a_reverted_preparation_is_repeated_only_for_another_range() {
         await_line(&daemon, id, "qm reboot");
     }
     run(&node, "prepare 101 --undo").succeeded();
-    qm(&node, "set 102 --revert memory");
+    qm(&node, "set 102 --memory 4096 --balloon 4096");
     for id in [101, 102] {
         await_line(&daemon, id, "no longer prepared");
     }
@@ -81,7 +81,7 @@ fn a_reverted_preparation_is_repeated_only_for_another_range() {
     let daemon = start(&node, config);
     await_line(&daemon, 102, "no longer prepared");
     await_ticks(&daemon);
-    assert_eq!(preparations(&node), 2);
+    assert_eq!(preparations(&node), 3, "two of the agent, and the edit");
 
     reload(&node, &daemon, &config.replace("200%", "300%"));
     for id in [101, 102] {

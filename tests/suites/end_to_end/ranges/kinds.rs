@@ -192,6 +192,11 @@ fn scale_all_kinds(way: Way) {
             _ => format!("memory can reach the {} GiB that you allow", max / 1024),
         };
         await_line(&daemon, id, &expected);
+        load(&node, id, 0.05, got(&node, id).usable * 0.88);
+    }
+    // Without a kill counter, a large drop from a full guest looks like an OOM kill, after which the guest keeps its memory.
+    crate::support::pause(std::time::Duration::from_secs(8));
+    for (id, ..) in guests {
         load(&node, id, 0.05, 100.0);
     }
 

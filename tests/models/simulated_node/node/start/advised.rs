@@ -118,6 +118,7 @@ fn followed(text: &str) -> Option<(Config, usize)> {
         },
     };
     let places = StartNodes {
+        ceiling: None,
         here: node,
         others: Vec::new(),
         memory: Some(Mib::gib(128)),

@@ -58,6 +58,9 @@ struct Task {
     begun: u32,
     phase: Phase,
     until: u32,
+    /// The lower target that the balloon has got since the task began.
+    lowered: Option<Mib>,
+    is_lasting: bool,
 }
 
 #[derive(Debug, Default)]
@@ -96,20 +99,28 @@ impl Runner for Executor {
         if change.grows() {
             self.overtake(live);
         }
-        self.push(change, Purpose::Live, Phase::SetsLive);
+        for task in self
+            .tasks
+            .iter_mut()
+            .filter(|task| task.change.vm == live.vm)
+        {
+            task.lowered = (!change.grows()).then_some(live.size);
+        }
+        self.push(change, Purpose::Live, Phase::SetsLive).is_lasting = live.is_lasting;
     }
 }
 
 impl Executor {
-    fn push(&mut self, change: &Change, purpose: Purpose, phase: Phase) {
-        let (change, now) = (change.clone(), self.now);
-        self.tasks.push(Task {
-            change,
+    fn push(&mut self, change: &Change, purpose: Purpose, phase: Phase) -> &mut Task {
+        self.tasks.push_mut(Task {
+            change: change.clone(),
             purpose,
-            begun: now,
+            begun: self.now,
             phase,
-            until: now,
-        });
+            until: self.now,
+            lowered: None,
+            is_lasting: false,
+        })
     }
 
     /// Ends the commands that would give a guest less than `least`.
@@ -274,6 +285,9 @@ impl Executor {
             Phase::TriesHardLimit => (Phase::Settles, now),
             Phase::Overtaken => return Err(Outcome::Skipped(OutcomeCause::Overtaken)),
             Phase::SetsLive => {
+                if task.is_lasting {
+                    authorize(&world.files, &node(), change.vm, moment(now)).ok();
+                }
                 let set = if change.grows() { raise } else { lower };
                 set(world, change.vm, change.to.value() as i64);
                 (Phase::Settles, now + SETTLES)
@@ -319,6 +333,12 @@ impl Executor {
                 }
                 self.run_qm(world, id, &settings(world, change, task.purpose))
                     .map_err(|why| refused(&why))?;
+                if let (Some(size), Purpose::Record(FileUpdate::Size(..))) =
+                    (task.lowered, task.purpose)
+                {
+                    lower(world, change.vm, size.0 as i64);
+                    return Err(Outcome::Applied);
+                }
                 self.slots.free(change.vm);
                 match world.vm_mut(id).container.as_mut() {
                     Some(container) if change.method == Method::Limit && !change.grows() => {
@@ -440,12 +460,6 @@ fn settings(world: &World<'_>, change: &Change, purpose: Purpose) -> Vec<Setting
             )]
         }
         Method::Balloon => {
-            // Proxmox VE ignores a value that the file already has.
-            let to = match config.balloon.is_some_and(|it| it.0 == to) {
-                true if change.grows() => to - 1,
-                true => to + 1,
-                false => to,
-            };
             let shares = (config.shares != Some(0)).then(|| ("shares", Some("0".to_owned())));
             shares
                 .into_iter()

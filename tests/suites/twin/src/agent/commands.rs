@@ -68,6 +68,7 @@ impl CommandRun<'_, '_> {
                 settings: self.settings,
                 datacenter: Ok(Datacenter::default()),
                 places: Ok(StartNodes {
+                    ceiling: None,
                     here: StartNode {
                         cpus: Some(CPUS),
                         limits: DIMM_LIMITS,

@@ -342,7 +342,7 @@ impl Agent {
             .schedule
             .record_tick(span(now), self.settings.check_interval);
         process.executor.follow_reclaimed(&plan.reclaimed, world);
-        process.observer.watch_reduced(&plan.reclaimed, world);
+        process.observer.watch_closely(&plan.reclaimed, world);
         process.check_next_starts(world);
         self.last_tick = (now, world.available());
         self.ticks += 1;

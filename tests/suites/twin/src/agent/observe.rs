@@ -41,7 +41,7 @@ struct Watch {
     /// The last answers of the monitor: the size of the balloon, and the statistics.
     answers: Option<(u32, i64, Option<Statistics>)>,
     has_new_statistics: bool,
-    is_reduced: bool,
+    can_grow: bool,
     /// The product's estimate of the need, and its last result.
     tracker: StatsTracker,
     need: Option<Reading<MemoryNeed>>,
@@ -74,12 +74,12 @@ impl Observer {
         }
     }
 
-    /// Reads the reduced VMs every second from now on.
-    pub(super) fn watch_reduced(&mut self, reclaimed: &Reclaimed, world: &mut World<'_>) {
+    /// Reads the VMs that can grow every second from now on.
+    pub(super) fn watch_closely(&mut self, reclaimed: &Reclaimed, world: &mut World<'_>) {
         for (id, watch) in &mut self.watches {
-            watch.is_reduced = reclaimed.configured.contains_key(&vm_id(*id));
+            watch.can_grow = reclaimed.watched.contains(&vm_id(*id));
             if let Some(qemu) = &mut world.vm_mut(*id).qemu {
-                qemu.polls_every = if watch.is_reduced { 1 } else { 2 };
+                qemu.polls_every = if watch.can_grow { 1 } else { 2 };
             }
         }
     }
@@ -105,6 +105,10 @@ impl Observer {
                 .values_mut()
                 .for_each(|watch| watch.resident = None);
         }
+        let here = world.vms.iter().filter(|vm| vm.is_here());
+        host.demand.starts = here
+            .filter_map(|vm| Some((vm_id(vm.guest.id), vm.config.next_start()?)))
+            .collect();
         for vm in &world.vms {
             if vm.is_here() && settings.selection(&candidate(vm)) != Selection::No {
                 let id = vm.guest.id;
@@ -197,7 +201,7 @@ fn add_other(host: &mut HostView, unselected: &mut Unselected, vm: &Vm<'_>, qemu
     let (config, resident, uptime) = (&vm.config, mib(vm.resident()), uptime(qemu, now));
     let arrives = matches!(vm.place, Place::Arriving { .. });
     let takes_all = match arrives {
-        true => config.is_auto_ballooned() || resident > config.memory_given() + Mib(512),
+        true => config.auto_ballooning().can_lower() || resident > config.memory_given() + Mib(512),
         false => config.is_windows() && span(uptime) < MemoryDemand::BOOT,
     };
     let size = if takes_all {
@@ -216,7 +220,7 @@ fn add_other(host: &mut HostView, unselected: &mut Unselected, vm: &Vm<'_>, qemu
     if arrives || phase(vm, qemu, now) == RunPhase::Starting {
         demand.starting = demand.starting + untouched;
     }
-    if !arrives && config.is_auto_ballooned() {
+    if !arrives && config.auto_ballooning().can_lower() {
         let sum = demand.auto_ballooned.get_or_insert_default();
         sum.vms += 1;
         sum.above_minimum = sum.above_minimum + resident.saturating_sub(config.memory_given());
@@ -237,7 +241,7 @@ impl Watch {
             let is_tight = statistics.is_some_and(|it| has_little_memory(mib(it.available)));
             span(now - at)
                 >= match (is_tight, self.has_new_statistics) {
-                    _ if self.is_reduced || self.need.is_none() => SHORT_INTERVAL,
+                    _ if self.can_grow || self.need.is_none() => SHORT_INTERVAL,
                     (false, _) => NORMAL_INTERVAL,
                     (true, true) => LOW_MEMORY_INTERVAL,
                     (true, false) => SHORT_INTERVAL,

@@ -114,7 +114,7 @@ impl Judge {
             (need > vm.configured_size, GuestCause::AboveConfiguredSize),
             (has_dimms && !guest.onlines_dimms, GuestCause::OfflineDimms),
             (
-                !is_managed && vm.config.is_auto_ballooned(),
+                !is_managed && vm.config.auto_ballooning().can_lower(),
                 GuestCause::AutoBallooning,
             ),
             (!is_managed, GuestCause::Unmanaged),

@@ -234,7 +234,7 @@ impl Judge {
         else {
             return;
         };
-        let is_reclaimed = vm.is_managed() && !vm.config.is_auto_ballooned();
+        let is_reclaimed = vm.is_managed() && !vm.config.auto_ballooning().can_lower();
         let peak = vm.need() + mib;
         let maximum = if vm.is_managed() && vm.guest.may_grow() {
             vm.configured_size * 2

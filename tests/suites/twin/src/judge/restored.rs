@@ -44,7 +44,7 @@ impl Judge {
             let Some(has) = given(vm) else { continue };
             let qemu = vm.qemu.as_ref();
             let vcpus = qemu.map_or(guest.cores, |qemu| qemu.vcpus);
-            let is_ballooned = guest.balloon.is_some() && vm.config.is_auto_ballooned();
+            let is_ballooned = guest.balloon.is_some() && vm.config.auto_ballooning().can_lower();
             // The agent's balloon can be one MiB below its target.
             let is_small = has + 1 < vm.configured_size.min(vm.next_size()) && !is_ballooned;
             let kind = match keeps_more(world, vm) {
@@ -55,7 +55,7 @@ impl Judge {
                 true => Kind::GuestKeepsMore,
                 false
                     if is_small
-                        && vm.config.is_pending("memory")
+                        && (vm.config.is_pending("memory") || vm.has_edited_ceiling)
                         && vm.config.memory_given().0 as i64 <= has + 1 =>
                 {
                     Kind::AwaitsPowerCycle
@@ -80,7 +80,19 @@ fn given(vm: &Vm<'_>) -> Option<i64> {
 /// Whether the guest has more than it was ever configured with.
 fn keeps_more(world: &World<'_>, vm: &Vm<'_>) -> bool {
     let size = world.largest_size(vm);
-    given(vm).is_some_and(|has| has > size + 1)
+    let has_ceiling = vm.qemu.as_ref().is_some_and(|qemu| qemu.memory > size);
+    let overhead = if has_ceiling {
+        overhead_of_ceiling(size)
+    } else {
+        0
+    };
+    given(vm).is_some_and(|has| has > size + overhead + 1)
+}
+
+/// The most that `prepare` adds to the configured `size` for a ceiling of twice that, because the kernel loses it for as long as it runs
+/// with the ceiling: its page structures, and the reserves for memory above 4 GiB.
+fn overhead_of_ceiling(size: i64) -> i64 {
+    size / 40 + if size < 4096 { 160 } else { 16 }
 }
 
 /// The lines in which the file `is` differs from the `configured` one at the next start, apart from the tag by which the guest opts

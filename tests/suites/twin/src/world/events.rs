@@ -137,6 +137,9 @@ impl World<'_> {
             vm.lost_shares_unmanaged |= edit == Edit::DeleteShares && !vm.is_managed();
             if let Edit::Memory(size) = edit {
                 vm.was_edited_to_agents_size = vm.agents_sizes.contains(&size);
+                let next = vm.config.next();
+                vm.has_edited_ceiling =
+                    next.shares == Some(0) && (next.memory_given().0 as i64) < size;
             }
             if vm.guest.is_container() {
                 vm.configured_size = vm.next_size();

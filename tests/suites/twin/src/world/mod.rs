@@ -97,6 +97,8 @@ pub(crate) struct Vm<'a> {
     pub(crate) agents_sizes: Vec<i64>,
     /// Whether the admin's last edit of `memory` has set one of them.
     pub(crate) was_edited_to_agents_size: bool,
+    /// Whether the admin has set `memory` above the size of a prepared VM. That is its ceiling until the undo takes effect.
+    pub(crate) has_edited_ceiling: bool,
     pub(crate) qemu: Option<Qemu>,
     pub(crate) container: Option<Container>,
     /// The second from which the guest starts, as soon as it can.
@@ -209,7 +211,7 @@ impl Vm<'_> {
         let Some(qemu) = self.qemu.as_ref().filter(|qemu| !qemu.is_prelaunch) else {
             return self.resident();
         };
-        let size = match self.config.is_auto_ballooned() {
+        let size = match self.config.auto_ballooning().can_lower() {
             true => qemu.target.min(self.config.memory_given().0 as i64),
             false => qemu.target,
         };
@@ -240,6 +242,7 @@ impl<'a> World<'a> {
             lost_shares_unmanaged: false,
             agents_sizes: Vec::new(),
             was_edited_to_agents_size: false,
+            has_edited_ceiling: false,
             qemu: None,
             container: None,
             starts_at: None,

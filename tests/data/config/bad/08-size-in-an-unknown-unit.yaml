@@ -1,0 +1,3 @@
+profiles:
+  default:
+    memory: {min: 512megs, max: 8gigs}

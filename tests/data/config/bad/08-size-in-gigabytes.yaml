@@ -1,3 +1,0 @@
-profiles:
-  default:
-    memory: {min: 512MB, max: 8GB}

@@ -1,0 +1,91 @@
+//! A guest grows above its configured size ahead of a rise, also during a backup, and its neighbours do not pay for that.
+
+use crate::support::command::Command;
+use crate::support::container::Ct;
+use crate::support::scenario::Curve;
+use crate::support::{Node, Vm, eventually};
+
+/// A VM of 2 GiB that `prepare` has given a ceiling of 8 GiB.
+fn prepared(id: u32) -> Vm {
+    let vm = Vm::stock(id).tags("autoscale").memory(8192).balloon(2048);
+    vm.set("shares", 0).uses_memory(500.0)
+}
+
+#[test]
+fn a_vm_grows_during_its_backup_and_the_file_follows_afterwards() {
+    let node = Node::with([prepared(101)]);
+    node.write_config("");
+    let daemon = node.daemon();
+    daemon.eventually("the need is known", |state| {
+        state["vms"][0]["memory"]["need"].is_number()
+    });
+    node.control(&Command::BeginBackup { vm: 101 });
+    eventually("the backup runs", || {
+        node.conf(101).contains("lock: backup")
+    });
+    let locked = node.conf(101);
+
+    // The guest survives each step only after the scale-up for the one before.
+    while node.vm(101).balloon_mib < 5000 {
+        let has = node.vm(101).balloon_target_mib;
+        eventually("the balloon is at rest", || node.vm(101).balloon_mib >= has);
+        node.set_load(101, |load| {
+            load.memory_mib = Curve::Constant(has as f64 - 600.0)
+        });
+        eventually("the VM grows", || node.vm(101).balloon_target_mib > has);
+    }
+    assert_eq!((node.vm(101).oom_kills, node.conf(101)), (0, locked));
+    let explained = node.agent(["explain", "101"]).stdout;
+    assert!(explained.contains("the agent has added"), "{explained}");
+
+    node.control(&Command::EndBackup { vm: 101 });
+    eventually("the file has the size", || {
+        node.conf(101)
+            .contains(&format!("balloon: {}\n", node.vm(101).balloon_mib))
+    });
+    assert!(!daemon.log().contains("by hand"), "{}", daemon.log());
+}
+
+#[test]
+fn a_container_grows_during_its_backup_and_the_file_follows_afterwards() {
+    let node = Node::with_containers([Ct::new(200).set("memory", 1024).uses(0.1, 100.0)]);
+    node.write_config("vms: {200: {memory: {max: 4GiB}}}");
+    node.pct(["set", "200", "--lock", "backup"]).succeeded();
+    let _daemon = node.daemon();
+    node.load_ct(200, |load| load.memory_mib = Curve::Constant(980.0));
+    eventually("the container grows", || node.ct(200).memory_mib > 1100.0);
+    assert!(node.ct_conf(200).contains("memory: 1024\n"));
+
+    node.pct(["unlock", "200"]).succeeded();
+    eventually("the file has the size", || {
+        node.ct_conf(200)
+            .contains(&format!("memory: {}\n", node.ct(200).memory_mib))
+    });
+}
+
+#[test]
+fn a_ceiling_is_lowered_until_it_fits_and_doctor_warns_when_it_has_ceased_to() {
+    let neighbour = |id| Vm::stock(id).memory(8192);
+    let vms = [Vm::stock(101).memory(4096), neighbour(102)];
+    let node = Node::shaped(|scenario| scenario.node.memory_mib = 24 * 1024, vms);
+    node.write_config("select: {vms: [101]}\nvms: {101: {memory: {max: 800%}}}");
+    let _daemon = node.daemon();
+    let text = node
+        .agent(["prepare", "101", "--deflate-on-oom", "--yes"])
+        .stdout;
+    assert!(text.contains("other guests of this node need"), "{text}");
+    node.qm(["reboot", "101"]).succeeded();
+    node.await_boot(101);
+    let ceiling = node.vm(101).memory_mib;
+    assert!((8192..=14 * 1024).contains(&ceiling), "{ceiling}");
+    let warns = || {
+        node.agent(["doctor", "101"])
+            .stdout
+            .contains("without asking")
+    };
+    assert!(!warns());
+
+    let later = neighbour(103).set("onboot", 1);
+    node.write("etc/pve/nodes/pve1/qemu-server/103.conf", &later.config());
+    eventually("doctor warns", warns);
+}
