@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::containers::{code, memory};
+use crate::containers::memory;
 use crate::half_done::{first_outcome, scale};
 use crate::support::container::Ct;
 use crate::support::{GIVES_BACK, Node, QUICK, Vm, eventually};
@@ -77,7 +77,7 @@ fn an_unplug_does_not_lower_the_minimum_of_auto_ballooning() {
         node.vm(101).memory_mib == 3072 && node.vm(102).memory_mib == 3584
     });
     crate::hand::decides(&daemon, 10);
-    eprintln!("REASON {}", code(&daemon, 102, "memory"));
+
     assert_eq!(node.vm(102).memory_mib, 3584);
     assert!(!node.conf(101).contains("\nballoon: "));
     daemon.stop();

@@ -165,7 +165,13 @@ fn a_maximum_below_the_size_gets_a_warning_and_below_the_need_a_question() {
         process
             .stdin(terminal.slave.try_clone().unwrap())
             .stderr(terminal.slave);
-        process.output().unwrap().status.success()
+        process
+            .stdout(std::process::Stdio::null())
+            .spawn()
+            .unwrap()
+            .wait()
+            .unwrap()
+            .success()
     };
     assert!(!at_terminal("8G", "") && !node.conf(101).contains("autoscale"));
     assert!(at_terminal("14G", "n") && at_terminal("8G", "y"));
