@@ -69,11 +69,13 @@ fn a_ceiling_is_lowered_until_it_fits_and_doctor_warns_when_it_has_ceased_to() {
     let vms = [Vm::stock(101).memory(4096), neighbour(102)];
     let node = Node::shaped(|scenario| scenario.node.memory_mib = 24 * 1024, vms);
     node.write_config("select: {vms: [101]}\nvms: {101: {memory: {max: 800%}}}");
-    let _daemon = node.daemon();
-    let text = node
-        .agent(["prepare", "101", "--deflate-on-oom", "--yes"])
-        .stdout;
-    assert!(text.contains("other guests of this node need"), "{text}");
+    let daemon = node.daemon();
+    daemon.eventually("the agent has decided", |state| state["vms"].is_array());
+    let run = node.agent(["prepare", "101", "--deflate-on-oom", "--yes"]);
+    assert!(
+        run.stdout.contains("other guests of this node need"),
+        "{run:?}"
+    );
     node.qm(["reboot", "101"]).succeeded();
     node.await_boot(101);
     let ceiling = node.vm(101).memory_mib;

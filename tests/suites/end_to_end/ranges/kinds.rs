@@ -192,15 +192,17 @@ fn scale_all_kinds(way: Way) {
             _ => format!("memory can reach the {} GiB that you allow", max / 1024),
         };
         await_line(&daemon, id, &expected);
-        load(&node, id, 0.05, got(&node, id).usable * 0.88);
     }
-    // Without a kill counter, a large drop from a full guest looks like an OOM kill, after which the guest keeps its memory.
-    crate::support::pause(std::time::Duration::from_secs(8));
+    assert!(!daemon.log().contains("by hand"), "{}", daemon.log());
+
+    // A guest that was full keeps its memory for ten minutes, so an agent that has not seen that takes over.
+    assert!(daemon.stop().success());
+    std::fs::remove_dir_all(node.path("var/lib/vm-autoscale")).unwrap();
     for (id, ..) in guests {
         load(&node, id, 0.05, 100.0);
     }
-
-    reload(&node, &daemon, &(file + NO_WAITING));
+    crate::support::pause(std::time::Duration::from_secs(5));
+    let daemon = start(&node, &(file + NO_WAITING));
     for guest @ (id, ..) in &guests {
         eventually(&format!("{way:?}: guest {id} comes back"), || {
             is_back(guest)
