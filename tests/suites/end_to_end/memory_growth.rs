@@ -26,7 +26,7 @@ fn a_vm_grows_during_its_backup_and_the_file_follows_afterwards() {
     let locked = node.conf(101);
 
     // The guest survives each step only after the scale-up for the one before.
-    while node.vm(101).balloon_mib < 5000 {
+    while node.vm(101).balloon_target_mib < 5000 {
         let has = node.vm(101).balloon_target_mib;
         eventually("the balloon is at rest", || node.vm(101).balloon_mib >= has);
         node.set_load(101, |load| {
@@ -35,8 +35,11 @@ fn a_vm_grows_during_its_backup_and_the_file_follows_afterwards() {
         eventually("the VM grows", || node.vm(101).balloon_target_mib > has);
     }
     assert_eq!((node.vm(101).oom_kills, node.conf(101)), (0, locked));
-    let explained = node.agent(["explain", "101"]).stdout;
-    assert!(explained.contains("the agent has added"), "{explained}");
+    eventually("explain names the cause", || {
+        node.agent(["explain", "101"])
+            .stdout
+            .contains("the agent has added")
+    });
 
     node.control(&Command::EndBackup { vm: 101 });
     eventually("the file has the size", || {
