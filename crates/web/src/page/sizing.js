@@ -161,7 +161,8 @@ export const GROW = {
       const done = await send(guest, 'manage', {...limits, prepare: true});
       const warnings = done.preparation?.warnings ?? [];
       const ranges = (done.reach?.ranges ?? []).filter(({max, size}) => max > size);
-      const isOpen = warnings.length || ranges.some((range) => range.needs_attention);
+      // A preparation that waits for its power cycle has succeeded.
+      const isOpen = warnings.length || ranges.some((range) => range.needs_attention && range.gap?.code !== 'power_cycle');
       const text = sentences(...ranges.map((range) => range.text), ...warnings);
       return {kind: isOpen ? 'warn' : 'good', text, note: sentences(...(done.preparation?.notes ?? [])), undo: () => undoGrow(guest, done, limits)};
     };
