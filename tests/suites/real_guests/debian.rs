@@ -4,7 +4,7 @@ use nix::sys::signal::Signal;
 
 use crate::guests::eventually;
 use crate::support::guest::{Serial, turn_of_debian};
-use crate::support::{Node, Vm};
+use crate::support::{Daemon, Node, Vm};
 
 const FILE: &str = "\
 select:
@@ -26,6 +26,19 @@ profiles:
     threshold: {stabilization: {down: 5s}}
     memory: {high: 90%, low: 70%}
 ";
+
+/// Starts a program that takes 1 GiB more than the guest has available, as fast as it can. Returns its speed in MiB a second.
+fn outgrow(guest: &mut Serial, daemon: &Daemon) -> u64 {
+    let mib = guest.meminfo("MemAvailable") + 1024;
+    let began = guest.uptime();
+    let program = format!("push @kept, 1 x 2**20 for 1..{mib}; open DONE, q(>/run/done); sleep");
+    guest.run(&format!("rm -f /run/done; perl -e '{program}' & jobs=\"$jobs $!\""));
+    eventually("the program has its memory", || {
+        assert_eq!(guest.oom_kills(), 0, "{}", daemon.log());
+        guest.run("ls /run/done") == "/run/done"
+    });
+    mib / (guest.uptime() - began).max(1)
+}
 
 #[test]
 #[ignore = "needs QEMU, busybox, cpio, and a kernel and Debian in target/guest"]
@@ -63,22 +76,17 @@ fn stock_debian_grows_under_load_and_shrinks_afterwards() {
         daemon.log()
     );
 
-    // 3 GiB at no more than 50 MiB a second.
-    for part in 0..60 {
-        guest.run(&format!("fallocate -l 50M /dev/shm/{part}; sleep 1"));
-    }
+    let plain = outgrow(&mut guest, &daemon);
+    node.qm(["set", "101", "--lock", "backup"]).succeeded();
+    let locked = outgrow(&mut guest, &daemon);
+    node.qm(["unlock", "101"]).succeeded();
     let grown = guest.meminfo("MemTotal");
-    assert!(
-        grown > 3200 && guest.meminfo("Shmem") >= 3000,
-        "{grown} MiB: {}",
-        daemon.log()
-    );
     guest.run("for job in 1 2 3 4 5 6 7 8; do yes >/dev/null & jobs=\"$jobs $!\"; done");
     eventually("the guest has more CPUs", || guest.number("nproc") > 2);
     daemon.says("vCPUs 2 → ");
     let cpus = guest.number("nproc");
 
-    guest.run("kill $jobs; rm /dev/shm/*");
+    guest.run("kill $jobs");
     node.write_config(&format!("{FILE}{NO_WAITING}"));
     daemon.signal(Signal::SIGHUP);
     eventually("the guest has its size again", || {
@@ -86,7 +94,8 @@ fn stock_debian_grows_under_load_and_shrinks_afterwards() {
     });
     assert_eq!(guest.oom_kills(), 0);
     println!(
-        "available: {available}, then {prepared} MiB; under load: {cpus} CPUs, {total} → {grown} MiB\n{}",
+        "available: {available}, then {prepared} MiB; under load: {cpus} CPUs, {total} → {grown} MiB at {plain} MiB/s, \
+         and {locked} under a lock\n{}",
         daemon.log()
     );
 }
