@@ -19,9 +19,12 @@ use vm_autoscale_model::Settings;
 pub const SIZE_MAX: u64 = 1 << 20;
 
 /// The end of the file that the package ships. That file can never change, because dpkg would then prompt everybody who has
-/// edited it. Its `tags` only repeats the default, so it does not override the cluster's while these lines are as shipped.
+/// edited it. While these lines are as shipped, the cluster's `select.tags` adds to its tag: 0.3.0 used only the node's
+/// list, and 0.4.0 only the cluster's, so neither of them may lose a guest.
 const SHIPPED_SELECTION: &str =
     "# its own configuration says (sockets x cores, memory).\nselect:\n  tags: [autoscale]\n";
+
+const SHIPPED_TAG: &str = "autoscale";
 
 /// The section `notify`. The crate `notify` reads it, in the same run as the rest of the file.
 pub trait NotifySection: Sized {
@@ -148,7 +151,14 @@ pub fn read_over<N: NotifySection>(
     resolved::<N>(&[below]).map_err(LoadError::Cluster)?;
     let commented_out = SHIPPED_SELECTION.replace("tags", "# tags");
     let text = &own.text.replace(SHIPPED_SELECTION, &commented_out);
-    resolved(&[Text { text, ..own }, below]).map_err(LoadError::Invalid)
+    let mut config = resolved(&[Text { text, ..own }, below]).map_err(LoadError::Invalid)?;
+    let tags = &mut config.settings.select.tags;
+    if own.text.contains(SHIPPED_SELECTION) && !tags.iter().any(|tag| tag == SHIPPED_TAG) {
+        // `manage` sets the first tag, which must count on every node.
+        tags.push(SHIPPED_TAG.to_owned());
+        config.provenance.show_tags(tags);
+    }
+    Ok(config)
 }
 
 /// The settings of `texts`; the first text overrides the others.
@@ -224,12 +234,12 @@ mod tests {
     #[test]
     fn only_tags_that_the_admin_wrote_override_those_of_the_cluster() {
         let prod = "select: {tags: [prod]}\n";
-        for (own, cluster, tag) in [
-            (SHIPPED.to_owned(), prod, "prod"),
+        for (own, cluster, tags) in [
+            (SHIPPED.to_owned(), prod, "prod autoscale"),
             (
                 format!("{SHIPPED}  exclude: [101]\ncheck_interval: 7s\n"),
                 prod,
-                "prod",
+                "prod autoscale",
             ),
             (SHIPPED.to_owned(), "check_interval: 7s\n", "autoscale"),
             (SHIPPED.replace("[autoscale]", "[mine]"), prod, "mine"),
@@ -241,7 +251,7 @@ mod tests {
         ] {
             let cluster = Some((Path::new("cluster.yaml"), cluster));
             let read = read_over::<NoChannels>(own.as_bytes(), Path::new("node.yaml"), cluster);
-            assert_eq!(read.unwrap().settings.select.tags, [tag], "{own}");
+            assert_eq!(read.unwrap().settings.select.tags.join(" "), tags, "{own}");
         }
     }
 }
