@@ -83,7 +83,13 @@ fn problems(overview: &Overview) -> String {
             "\nProblems on {} (more: vm-autoscale doctor --cluster)\n",
             node.node
         );
-        for problem in &agent.problems {
+        // A problem of the node can have two names.
+        let mut seen = std::collections::BTreeSet::new();
+        for problem in agent
+            .problems
+            .iter()
+            .filter(|it| it.vm.is_some() || seen.insert(&it.why))
+        {
             let guest = problem.vm.map(|vm| format!("guest {vm}: "));
             let why = sanitize(&problem.why, usize::MAX);
             text += &format!("  WARN {}{why}\n", guest.unwrap_or_default());

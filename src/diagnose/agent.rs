@@ -102,7 +102,7 @@ pub(super) fn check_agent(
 
     // Each open problem is a failed check.
     let mut checks = vec![works];
-    for problem in &state.problems {
+    for problem in state.distinct_problems() {
         if only.is_some() && problem.vm != only {
             continue;
         }

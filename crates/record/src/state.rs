@@ -313,6 +313,14 @@ impl VmState {
 }
 
 impl State {
+    /// The problems for people: one that has two names comes once.
+    pub fn distinct_problems(&self) -> Vec<&LastingProblem> {
+        let mut seen = std::collections::BTreeSet::new();
+        let is_new =
+            |problem: &&LastingProblem| problem.vm.is_some() || seen.insert(problem.why.clone());
+        self.problems.iter().filter(is_new).collect()
+    }
+
     /// Whether the guest `vm` has ignored the last vCPUs that the agent plugged.
     pub fn leaves_vcpus_offline(&self, vm: VmId) -> bool {
         let mut own = self

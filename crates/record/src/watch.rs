@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use vm_autoscale_model::failover::FailoverRisk;
 use vm_autoscale_model::present;
 use vm_autoscale_model::report::{GuestNeed, NeedReport};
 use vm_autoscale_model::{
@@ -292,7 +293,21 @@ impl ProblemTracker {
             comes_and_goes: problem.returned,
             why: problem.sentence(),
         };
-        reported.map(lasting).collect()
+        let mut problems = Vec::from_iter(reported.map(lasting));
+        // Up to 0.3.0, this name stood for every obstacle to a failover.
+        let general = Problem::Failover(FailoverRisk::Memory);
+        let is_failover =
+            |it: &&LastingProblem| matches!(Problem::from(it.what.clone()), Problem::Failover(_));
+        let other = problems
+            .iter()
+            .find(is_failover)
+            .filter(|_| !self.is_reported(&general))
+            .cloned();
+        problems.extend(other.map(|other| LastingProblem {
+            what: general.to_string(),
+            ..other
+        }));
+        problems
     }
 
     /// Removes the problems that have ended, and returns the events for those that were reported.

@@ -34,7 +34,7 @@ function findings({agent, problems = [], releases = [], vms}, guests) {
   const all = [];
   const guestWith = (/** @type {number} */ vmid) => guests.find((one) => one.vmid === vmid) ?? vms.find((vm) => vm.vmid === vmid) ?? {vmid};
   if (agent?.config_rejected) all.push({kind: 'bad', cause: 'The configuration file is not active', remedy: agent.config_rejected});
-  for (const {why} of problems.filter(({vm}) => !vm)) all.push({kind: 'warn', cause: sentence(why)});
+  for (const why of new Set(problems.filter(({vm}) => !vm).map((one) => one.why))) all.push({kind: 'warn', cause: sentence(why)});
   for (const {what, vm, why} of problems) {
     const [cause, remedy, action] = CAUSES[what.split('-').at(-1) ?? ''] ?? ['Other problems'];
     if (vm) all.push({kind: 'warn', cause, remedy, action, guest: guestWith(vm), detail: why});

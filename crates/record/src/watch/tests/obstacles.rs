@@ -100,6 +100,15 @@ fn another_obstacle_does_not_mean_that_the_node_has_capacity_again() {
     let unmeasured: Obstacle = |vm, _| vm.cpu.usage = Reading::unknown("no control group");
     for obstacle in [OBSERVE, OFF, NO_HOTPLUG, unmeasured] {
         let mut node = Node::with_usage(2.0);
+        // The node refuses only cores above the configured ones.
+        node.snapshot
+            .vms
+            .values_mut()
+            .for_each(|vm| vm.configured_options.vcpus = Some(2));
+        node.settings
+            .profiles
+            .values_mut()
+            .for_each(|own| own.cpu.max = Some(Cores::whole(8)));
         node.snapshot.host.cpu_used = Reading::known(Cores::whole(16), NOW, Source::Proc);
         assert_eq!(node.events_after(|_, _| {}, 2, "too little free").len(), 1);
         let ends = node.events_after(obstacle, 2, "recovered");
@@ -215,4 +224,24 @@ fn a_restart_repeats_no_problem_and_loses_no_end() {
         1,
         "a new shortage is reported"
     );
+}
+
+#[test]
+fn every_obstacle_to_a_failover_is_also_listed_as_failover_with_one_event() {
+    use vm_autoscale_model::failover::FailoverRisk;
+    for (risk, names) in [
+        (FailoverRisk::Memory, &["failover"][..]),
+        (FailoverRisk::Quorum, &["failover-quorum", "failover"]),
+        (FailoverRisk::Start, &["failover-start", "failover"]),
+    ] {
+        let mut node = Node::with_usage(0.5);
+        node.tracker
+            .set_problem(Problem::Failover(risk), Some("cannot lose pve1".to_owned()));
+        assert_eq!(node.events_after(|_, _| {}, 2, "cannot lose").len(), 1);
+        let problems = node.tracker.lasting_problems();
+        assert_eq!(
+            Vec::from_iter(problems.iter().map(|it| it.what.as_str())),
+            names
+        );
+    }
 }
