@@ -51,6 +51,9 @@ pub(super) struct Args {
     /// Run without the agent; the agent must be stopped
     #[arg(long)]
     pub(super) offline: bool,
+    /// Only print the VMs of this node whose memory is reclaimed; for the removal of the package
+    #[arg(long, hide = true, requires = "all")]
+    list_reduced: bool,
 }
 
 impl Args {
@@ -101,6 +104,13 @@ impl GuestResult {
 }
 
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
+    if args.list_reduced {
+        let node = vm_autoscale_pve::node_name(layout)?;
+        let reduced = block_on(offline::reduced_vms(layout, &node))??;
+        return Ok(show(format, &reduced, || {
+            reduced.iter().map(|vm| format!("{vm}\n")).collect()
+        }));
+    }
     let _log = args.offline.then(|| logging::to_journal(layout));
     let lock = args.offline.then(|| NodeLock::take(layout)).transpose()?;
     let offline = lock.as_ref();
@@ -231,7 +241,7 @@ fn release_many(
     format: OutputFormat,
 ) -> CommandResult {
     let node = vm_autoscale_pve::node_name(layout)?;
-    let mut guests = offline::managed_or_changed(layout)?;
+    let mut guests = block_on(offline::managed_or_changed(layout))??;
     if args.undo_prepare {
         for vm in preparation::prepared_vms(layout, &node)? {
             if guests.iter().all(|(known, ..)| *known != vm) {

@@ -27,6 +27,7 @@ use vm_autoscale_model::{
     Settings, VmId, VmName, VmRef,
 };
 use vm_autoscale_notify as notify;
+use vm_autoscale_observe::reduced_balloon;
 use vm_autoscale_plans::{Refusal, Release};
 use vm_autoscale_pve::{CommandLimits, Datacenter, Qm, VmConfig, VmList, pmxcfs};
 use vm_autoscale_record::{EventLog, journal};
@@ -255,7 +256,7 @@ pub(crate) async fn request_release(
 /// # Errors
 /// The settings, the shared data or the list of VMs cannot be read. Unreadable files of a single VM are no error: its
 /// configuration then counts as empty, and its shared data count as a change by an agent.
-pub(crate) fn managed_or_changed(
+pub(crate) async fn managed_or_changed(
     layout: &Layout,
 ) -> Result<Vec<(VmId, GuestKind, NodeName)>, String> {
     let (settings, _) = settings_for_release(layout).map_err(|e| e.to_string())?;
@@ -265,7 +266,9 @@ pub(crate) fn managed_or_changed(
     let sources = Sources::read(&files).map_err(|e| e.to_string())?;
     let reports = AgentReport::read_all(&files).map_err(|e| e.to_string())?;
     let mut reports = BTreeMap::from_iter(reports.into_iter().filter_map(|it| Some((it.0, it.1?))));
-    let own = reports.remove(&node(layout).map_err(|e| e.to_string())?);
+    let here = node(layout).map_err(|e| e.to_string())?;
+    let reduced = reduced_vms(layout, &here).await?;
+    let own = reports.remove(&here);
     let is_reported = |vm: VmId, node: &NodeName| {
         reports
             .get(node)
@@ -288,6 +291,7 @@ pub(crate) fn managed_or_changed(
         if has_only_notes || !was_changed && origin.is_some_and(|copied| copied.is_certain) {
             copies.push((vm, kind, node.clone()));
         } else if was_changed
+            || reduced.contains(&vm)
             || is_reported(vm, node) && !config.template
             || settings.selection(&datacenter.candidate(vm, &config)) != Selection::No
         {
@@ -296,6 +300,27 @@ pub(crate) fn managed_or_changed(
     }
     copies.extend(others);
     Ok(copies)
+}
+
+/// The VMs of `node` whose balloon leaves them less than their configuration says. Only QEMU knows of reclaimed memory.
+///
+/// # Errors
+/// The list of VMs cannot be read.
+pub(crate) async fn reduced_vms(layout: &Layout, node: &NodeName) -> Result<Vec<VmId>, String> {
+    let list = VmList::read(layout).map_err(|e| e.to_string())?;
+    let mut queries = tokio::task::JoinSet::new();
+    for (vm, _) in list.valid_guests().filter(|(_, guest)| guest.node == *node) {
+        let Ok(Some(text)) = pmxcfs::read_vm_config(layout, node, vm) else {
+            continue;
+        };
+        let layout = layout.clone();
+        queries.spawn(async move {
+            reduced_balloon(&layout, vm, &VmConfig::parse(&text))
+                .await
+                .map(|_| vm)
+        });
+    }
+    Ok(queries.join_all().await.into_iter().flatten().collect())
 }
 
 /// The settings that `prepare` would make. This only reads data, so it needs no lock.

@@ -37,7 +37,7 @@ pub(super) fn prepared_vms(layout: &Layout, node: &NodeName) -> Result<Vec<VmId>
 /// Whether `vm` has options of `prepare`, but nothing to release, as after an earlier release.
 pub(super) fn is_only_prepared(layout: &Layout, vm: VmId) -> Result<bool, Failure> {
     let node = vm_autoscale_pve::node_name(layout)?;
-    let needs_release = offline::managed_or_changed(layout)?
+    let needs_release = block_on(offline::managed_or_changed(layout))??
         .iter()
         .any(|(known, ..)| *known == vm);
     Ok(!needs_release && prepared_vms(layout, &node)?.contains(&vm))
