@@ -164,7 +164,9 @@ impl Assessor {
         let sizes = [
             has,
             reading.memory,
-            own.map(ConfiguredOptions::most_memory),
+            // Reclaimed memory leaves no baseline, so the present size is not the configured one.
+            (own.is_some() || reading.guest.valid_config().is_ok())
+                .then(|| configured.most_memory()),
             now,
         ];
         let mut memory = judge(

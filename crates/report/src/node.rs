@@ -65,7 +65,7 @@ impl NodeFacts {
             }),
             ha: HaStatus::read(&files).ok(),
             datacenter: Datacenter::read(layout).unwrap_or_default(),
-            baselines: managed.iter().filter_map(baseline).collect(),
+            baselines: guests.iter().filter_map(baseline).collect(),
             rightsized: guests.iter().filter_map(mark).collect(),
             user_settings: read_user_settings(&files, |vm| guests.contains(&vm))
                 .unwrap_or_else(|why| managed.iter().map(|vm| (*vm, Err(why.clone()))).collect()),
