@@ -111,11 +111,12 @@ pub(crate) fn quota(layout: &Layout, vm: u32) -> Option<ContainerCpuLimit> {
 pub(crate) fn refresh(layout: &Layout, vm: &mut Vm, node_started: f64) -> Result<()> {
     let scope = layout.scope(vm.id);
     let charged = vm.charged();
+    let discarded = (vm.holes.discarded * 256.0) as u64 * PAGE;
     for (name, text) in [
         ("cpu.stat", vm.cpu_stat.text()),
-        ("memory.current", format!("{charged}\n")),
+        ("memory.current", format!("{}\n", charged + discarded)),
         ("memory.peak", format!("{}\n", vm.peak())),
-        ("memory.stat", memory_stat(charged)),
+        ("memory.stat", memory_stat(charged, discarded)),
         ("memory.swap.current", format!("{}\n", vm.swapped())),
         ("cpu.pressure", vm.cpu_pressure.text()),
         ("memory.pressure", vm.memory_pressure.text()),
@@ -240,13 +241,14 @@ fn status(vm: &Vm, threads: usize) -> String {
     )
 }
 
-fn memory_stat(resident: u64) -> String {
+fn memory_stat(resident: u64, discarded: u64) -> String {
     let kernel = 8 << 20;
     let anonymous = resident.saturating_sub(kernel) / PAGE * PAGE;
+    let listed = anonymous + discarded;
     format!(
         "anon {anonymous}\nfile 0\nkernel {kernel}\nkernel_stack 98304\npagetables 4194304\nsec_pagetables 0\n\
          percpu 0\nsock 0\nvmalloc 0\nshmem 0\nzswap 0\nzswapped 0\nfile_mapped 0\nfile_dirty 0\n\
-         file_writeback 0\nswapcached 0\nanon_thp 0\nfile_thp 0\nshmem_thp 0\ninactive_anon {anonymous}\n\
+         file_writeback 0\nswapcached 0\nanon_thp 0\nfile_thp 0\nshmem_thp 0\ninactive_anon {listed}\n\
          active_anon 0\ninactive_file 0\nactive_file 0\nunevictable 0\nslab_reclaimable 131072\n\
          slab_unreclaimable 262144\nslab 393216\nworkingset_refault_anon 0\nworkingset_refault_file 0\n\
          pgscan 0\npgsteal 0\npgfault 0\npgmajfault 0\n"

@@ -24,6 +24,8 @@ pub(crate) struct Host {
     pub(crate) io_pressure: Pressure,
     /// The memory and the swap space.
     pub(crate) memory: Memory,
+    /// The discarded memory that the node still holds in huge pages, in MiB.
+    pub(crate) discarded: f64,
     /// The number of QEMUs that the OOM killer has ended since the boot.
     pub(crate) oom_kills: u64,
 }
@@ -81,9 +83,10 @@ impl Host {
     /// /proc/meminfo.
     pub(crate) fn meminfo(&self, spec: &NodeSpec) -> String {
         let total = spec.memory_mib * 1024;
-        let free = self.memory_free_kib(spec);
+        let discarded = kib(self.discarded);
+        let free = self.memory_free_kib(spec).saturating_sub(discarded);
         let cached = kib(self.memory.cached(spec));
-        let available = kib(self.memory.available(spec));
+        let available = kib(self.memory.available(spec)).saturating_sub(discarded);
         let values = [
             ("MemTotal", total),
             ("MemFree", free),
@@ -93,6 +96,8 @@ impl Host {
             ("SwapCached", 0),
             ("Active", cached / 2),
             ("Inactive", cached / 2),
+            ("Active(anon)", 0),
+            ("Inactive(anon)", kib(self.memory.of_guests()) + discarded),
             ("Unevictable", 0),
             ("Mlocked", 0),
             ("SwapTotal", spec.swap_mib * 1024),

@@ -82,6 +82,7 @@ impl Layout {
             "run/vm-autoscale",
             "sys/fs/cgroup/lxc",
             "sys/fs/cgroup/qemu.slice",
+            "sys/kernel/mm/transparent_hugepage/khugepaged",
             "usr/bin",
             "usr/sbin",
             "var/lib/vm-autoscale",

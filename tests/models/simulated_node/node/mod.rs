@@ -14,6 +14,7 @@ mod files;
 mod guest;
 mod guest_agent;
 mod host;
+mod huge_pages;
 pub mod kept_open;
 pub(crate) mod layout;
 mod load;

@@ -347,6 +347,15 @@ impl Node {
         let boot = (self.began_unix_s).saturating_add_signed(self.booted_at as i64);
         layout.replace("proc/stat", &self.host.stat(spec, boot))?;
         layout.update("proc/meminfo", self.host.meminfo(spec))?;
+        let huge_pages = "sys/kernel/mm/transparent_hugepage";
+        layout.update(
+            &format!("{huge_pages}/enabled"),
+            "always [madvise] never\n".to_owned(),
+        )?;
+        layout.update(
+            &format!("{huge_pages}/khugepaged/max_ptes_none"),
+            format!("{}\n", spec.max_ptes_none),
+        )?;
         layout.update("proc/vmstat", self.host.vmstat())?;
         let events = "sys/fs/cgroup/qemu.slice/memory.events";
         layout.update(events, self.host.events_of_vms())?;

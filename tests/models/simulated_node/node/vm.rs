@@ -82,6 +82,8 @@ pub(crate) struct Vm {
     pub(crate) has_guest_agent: bool,
     /// The demand of the guest.
     pub(crate) demand: Demand,
+    /// The huge pages that the balloon has partly discarded.
+    pub(crate) holes: super::huge_pages::Holes,
     /// The start of the demand, in seconds of the node.
     pub(crate) demand_since: f64,
     /// The behaviour of the QEMU monitor.
@@ -172,6 +174,7 @@ impl Vm {
                         .any(|part| matches!(part, "1" | "enabled=1"))
                 }),
             quitting: false,
+            holes: Default::default(),
             quota: ContainerCpuLimit::default(),
             cpu_stat: CpuStat::default(),
             cpu_pressure: Pressure::default(),
@@ -280,7 +283,7 @@ impl Vm {
             Some(incoming) => resident.min(incoming.received_mib()),
             None => resident,
         };
-        ((guest + EMULATOR_MIB) * MIB as f64) as u64 / 4096 * 4096
+        ((guest + self.holes.refilled + EMULATOR_MIB) * MIB as f64) as u64 / 4096 * 4096
     }
 
     /// The memory that the node has swapped out, in bytes.

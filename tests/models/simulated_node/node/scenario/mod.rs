@@ -47,6 +47,8 @@ pub struct NodeSpec {
     /// Whether the kernel ends the largest QEMU when memory and swap are used up. If not, the VMs can occupy more memory
     /// than the node has.
     pub oom_killer: bool,
+    /// The setting of khugepaged. With any but 0, it takes back what balloons have freed.
+    pub max_ptes_none: u32,
     /// The CPU usage without guests, in cores.
     pub base_cpu: f64,
     /// The memory usage without guests and without the ARC.
@@ -109,6 +111,7 @@ impl Default for NodeSpec {
             memory_mib: 64 * 1024,
             swap_mib: 0,
             oom_killer: false,
+            max_ptes_none: 511,
             base_cpu: 0.2,
             base_memory_mib: 2048,
             arc: None,

@@ -4,6 +4,7 @@
 use super::*;
 use crate::node::ballooning::{self, Participant};
 use crate::node::cpu::{CpuDemand, share_out};
+use crate::node::huge_pages::REFILLS;
 use crate::node::machine::MIB;
 use crate::node::memory::Usage;
 
@@ -19,6 +20,7 @@ impl Node {
         self.move_vms(now, dt);
         self.end_those_that_quit();
         self.find_capacity(dt);
+        self.follow_huge_pages(dt);
         let pvestatd_runs = !self.scenario.node.shares_etc_pve && self.power.is_some();
         if pvestatd_runs && now - self.ballooned_at >= self.scenario.ballooning.every_s {
             self.ballooned_at = now;
@@ -90,6 +92,26 @@ impl Node {
         for vm in self.vms.values_mut() {
             vm.swapped_fraction = self.host.memory.swapped_fraction();
             vm.memory_pressure.advance(stalled, stalled / 2.0, dt);
+        }
+    }
+
+    /// The kernel splits partly discarded huge pages when it has no free memory left (Linux: `mm/huge_memory.c: deferred_split_scan`).
+    fn follow_huge_pages(&mut self, dt: f64) {
+        let spec = &self.scenario.node;
+        let mut free = self.host.memory.free(spec);
+        let mut refills = if spec.max_ptes_none > 0 {
+            REFILLS * dt
+        } else {
+            0.0
+        };
+        self.host.discarded = 0.0;
+        for vm in self.vms.values_mut().filter(|vm| !vm.machine.hugepages) {
+            vm.holes
+                .follow(vm.machine.actual(), vm.guest.memory(&vm.machine).resident);
+            vm.holes.discarded = vm.holes.discarded.min(free);
+            free -= vm.holes.discarded;
+            refills -= vm.holes.refill(refills);
+            self.host.discarded += vm.holes.discarded;
         }
     }
 
