@@ -5,6 +5,9 @@ use std::path::Path;
 use super::file::{ReadError, read_text};
 use vm_autoscale_model::Mib;
 
+/// The file under /sys with the number of missing pages that khugepaged may add to make a huge page.
+pub const MAX_PTES_NONE: &str = "kernel/mm/transparent_hugepage/khugepaged/max_ptes_none";
+
 /// The node's memory at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeMemory {
@@ -15,6 +18,9 @@ pub struct NodeMemory {
     /// The part of the ZFS cache (ARC) that ZFS frees under memory pressure: its size above its minimum. Zero without
     /// ZFS.
     pub arc_reclaimable: Mib,
+    /// The discarded parts of transparent huge pages. A balloon discards 4 KiB at a time, and the kernel splits such pages only under
+    /// memory pressure (mm/huge_memory.c: deferred_split_scan), so MemAvailable does not include them.
+    pub discarded: Mib,
     /// The swap space in use.
     pub swapped: Mib,
     /// All swap space.
@@ -59,19 +65,32 @@ impl NodeMemory {
 
     fn parse(meminfo: &str, arc_reclaimable: Mib) -> Result<Self, String> {
         let field = |name: &str| kib(meminfo, name).ok_or_else(|| format!("expected {name}"));
-        let swap = |name| kib(meminfo, name).unwrap_or_default();
+        let optional = |name| kib(meminfo, name).unwrap_or_default();
+        let listed = optional("Active(anon)") + optional("Inactive(anon)");
+        let in_use = kib(meminfo, "AnonPages")
+            .map(|mapped| mapped + optional("Shmem") + optional("SwapCached"));
         Ok(Self {
+            discarded: listed.saturating_sub(in_use.unwrap_or(listed)),
             total: field("MemTotal")?,
             available: field("MemAvailable")?,
             arc_reclaimable,
-            swap: swap("SwapTotal"),
-            swapped: swap("SwapTotal").saturating_sub(swap("SwapFree")),
+            swap: optional("SwapTotal"),
+            swapped: optional("SwapTotal").saturating_sub(optional("SwapFree")),
         })
     }
 
-    /// The memory that can be given to guests: available memory and the reclaimable ZFS cache.
+    /// The memory that can be given to guests: available memory, the reclaimable ZFS cache, and discarded parts of huge pages.
     pub fn free(self) -> Mib {
-        self.available + self.arc_reclaimable
+        self.available + self.arc_reclaimable + self.discarded
+    }
+
+    /// Whether khugepaged makes partly discarded huge pages whole again, which takes back what a balloon has freed (mm/khugepaged.c:
+    /// max_ptes_none). A kernel without transparent huge pages has neither file.
+    pub fn refills_huge_pages(sys: &Path) -> bool {
+        let read = |name: &str| read_text(&sys.join(name)).ok();
+        read(MAX_PTES_NONE).is_some_and(|most| most.trim() != "0")
+            && read("kernel/mm/transparent_hugepage/enabled")
+                .is_some_and(|modes| !modes.contains("[never]"))
     }
 }
 
@@ -123,6 +142,19 @@ mod tests {
         assert_eq!((memory.total, memory.available), (Mib(24105), Mib(22447)));
         assert_eq!(memory.arc_reclaimable, Mib::ZERO);
         assert_eq!(memory.free(), Mib(22447));
+    }
+
+    #[test]
+    fn discarded_parts_of_huge_pages_are_free_but_shared_memory_is_not() {
+        let lists = "Active(anon): 1048576 kB\nInactive(anon): 3145728 kB\nShmem: 1048576 kB\nSwapCached: 524288 kB\n";
+        let free = |rest: &str| {
+            NodeMemory::parse(&format!("{MEMINFO}{lists}{rest}"), Mib::ZERO)
+                .unwrap()
+                .free()
+        };
+        assert_eq!(free("AnonPages: 2097152 kB\n"), Mib(22447 + 512));
+        assert_eq!(free("AnonPages: 4194304 kB\n"), Mib(22447));
+        assert_eq!(free(""), Mib(22447));
     }
 
     #[test]

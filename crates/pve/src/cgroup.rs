@@ -42,6 +42,8 @@ pub struct MemoryUse {
     pub current: u64,
     /// The bytes of `current` that are file cache.
     pub file: u64,
+    /// The bytes of `current` that are discarded parts of huge pages: see [`vm_autoscale_host::NodeMemory::discarded`].
+    pub discarded: u64,
 }
 
 impl CpuStat {
@@ -59,23 +61,25 @@ impl CpuStat {
 }
 
 impl MemoryUse {
-    /// The bytes without page cache, which Proxmox VE calls `memhost`. Huge pages are not included. Memory that is
+    /// The bytes that the kernel cannot free: without page cache and discarded memory. Reserved huge pages are not included. Memory that is
     /// shared through virtiofs counts as file cache, so the value is far too low for such VMs.
     pub fn without_cache(self) -> u64 {
-        self.current.saturating_sub(self.file)
+        self.current
+            .saturating_sub(self.file)
+            .saturating_sub(self.discarded)
     }
 
     /// The node's memory that a VM with this configuration occupies, without huge pages. With virtiofs, the guest's own
     /// memory counts as file cache, so file cache is included.
     pub fn occupied(self, config: &VmConfig) -> Mib {
         Mib::from_bytes(if config.virtiofs {
-            self.current
+            self.current.saturating_sub(self.discarded)
         } else {
             self.without_cache()
         })
     }
 
-    /// The file cache of the node that is charged to a VM with this configuration.
+    /// The file cache of the node and the discarded memory that are charged to a VM with this configuration.
     pub fn cache(self, config: &VmConfig) -> Mib {
         Mib::from_bytes(self.current).saturating_sub(self.occupied(config))
     }
@@ -136,9 +140,27 @@ impl Cgroup {
     /// # Errors
     /// When either file cannot be read or parsed.
     pub fn memory(&self) -> Result<MemoryUse, ReadError> {
-        Ok(MemoryUse {
-            current: self.bytes("memory.current")?,
-            file: self.read("memory.stat", "file", |text| value_of(text, "file"))?,
+        let current = self.bytes("memory.current")?;
+        self.read("memory.stat", "file", |text| {
+            let keys = [
+                "file",
+                "anon",
+                "shmem",
+                "swapcached",
+                "active_anon",
+                "inactive_anon",
+            ];
+            let [file, anon, others @ ..] = values_of(text, keys);
+            let [shmem, swapcached, active, inactive] = others.map(Option::unwrap_or_default);
+            let unmapped = anon.map(|anon| active.saturating_add(inactive).saturating_sub(anon));
+            Some(MemoryUse {
+                current,
+                file: file?,
+                discarded: unmapped
+                    .unwrap_or_default()
+                    .saturating_sub(shmem)
+                    .saturating_sub(swapcached),
+            })
         })
     }
 
@@ -268,6 +290,7 @@ mod tests {
         let memory = scope.memory().unwrap();
         assert_eq!(memory.without_cache(), 294_150_144);
         let odd = MemoryUse {
+            discarded: 0,
             current: 1,
             file: 2,
         };

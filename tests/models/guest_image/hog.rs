@@ -1,5 +1,6 @@
 //! A program inside the guest that takes memory: `hog MIB MIB_PER_S`. It touches every page, then keeps the memory. It is
-//! never faster than that: after the machine stood still, it does not make up for the time.
+//! never faster than that: after the machine stood still, it does not make up for the time. With a third argument, it then frees
+//! all but one page of each MiB, which leaves free memory as scattered as a page cache after random reads.
 
 use std::time::{Duration, Instant};
 
@@ -18,6 +19,12 @@ fn main() {
         taken.push(vec![mib as u8; 1 << 20]);
         due = (due + pause).max(Instant::now());
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
+    }
+    if std::env::args().nth(3).is_some() {
+        for block in &mut taken {
+            block.truncate(1);
+            block.shrink_to_fit();
+        }
     }
     println!("has {total} MiB");
     loop {

@@ -32,7 +32,9 @@ fn outgrow(guest: &mut Serial, daemon: &Daemon) -> u64 {
     let mib = guest.meminfo("MemAvailable") + 1024;
     let began = guest.uptime();
     let program = format!("push @kept, 1 x 2**20 for 1..{mib}; open DONE, q(>/run/done); sleep");
-    guest.run(&format!("rm -f /run/done; perl -e '{program}' & jobs=\"$jobs $!\""));
+    guest.run(&format!(
+        "rm -f /run/done; perl -e '{program}' & jobs=\"$jobs $!\""
+    ));
     eventually("the program has its memory", || {
         assert_eq!(guest.oom_kills(), 0, "{}", daemon.log());
         guest.run("ls /run/done") == "/run/done"

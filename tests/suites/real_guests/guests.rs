@@ -232,9 +232,7 @@ fn vcpus_that_a_real_guest_ignores_are_found_out() {
     node.write_config(CPU);
     let daemon = node.daemon();
     guest.run("burn &");
-    eventually("the change is partial", || {
-        resource_state(&daemon, "cpu")["last"]["outcome"]["partial"].is_string()
-    });
+    daemon.says("the guest uses 1");
     eventually("no more are given", || {
         resource_state(&daemon, "cpu")["reason"]["code"] == "guest_ignores"
     });
@@ -502,4 +500,38 @@ fn a_real_guest_gives_its_page_cache_before_another_one_starts() {
     });
     assert_eq!((guest.oom_kills(), node.killed()), (0, vec![]));
     daemon.stop();
+}
+
+#[test]
+#[ignore = "needs QEMU, busybox, cpio and a kernel in target/guest"]
+fn memory_that_a_balloon_leaves_in_huge_pages_counts_as_free() {
+    let modes = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
+    if modes.unwrap_or("[never]".to_owned()).contains("[never]") {
+        return eprintln!("SKIPPED: this machine has no transparent huge pages");
+    }
+    let turn = turn();
+    let vm = Vm::new(101)
+        .cores(1)
+        .without_hotplug()
+        .memory(2048)
+        .balloon(2048);
+    let (node, mut guest) = booted(vm.real(&turn));
+    guest.run("echo never > /sys/kernel/mm/transparent_hugepage/enabled; hog 1700 100000 scattered > /tmp/hog &");
+    eventually("the memory is scattered", || {
+        guest.run("cat /tmp/hog") == "has 1700 MiB"
+    });
+
+    // MemAvailable of this machine also depends on its other programs.
+    let read = || vm_autoscale_host::NodeMemory::read("/proc".as_ref()).unwrap();
+    let before = read();
+    node.monitor(101)
+        .get("balloon", json!({"value": 1024_u64 << 20}));
+    eventually("the balloon is full", || actual(&node) == 1024);
+    let after = read();
+    let discarded = after.discarded.saturating_sub(before.discarded).0;
+    println!(
+        "available: {} → {}; discarded: {discarded} MiB",
+        before.available, after.available
+    );
+    assert!((400..1100).contains(&discarded), "{discarded} MiB");
 }
