@@ -18,7 +18,7 @@ use vm_autoscale_model::failover::{
 };
 use vm_autoscale_model::{Cores, GuestKind, Mib, Moment, NodeName, Settings, VmId};
 use vm_autoscale_pve::config_file::ConfigLines;
-use vm_autoscale_pve::failover::{Broadcasts, HaSetup, Resources, Votes};
+use vm_autoscale_pve::failover::{Broadcasts, HaSetup, Resources, Votes, snippets};
 use vm_autoscale_pve::{Members, VmConfig, VmList, pmxcfs};
 
 /// The least memory that counts as the own use of a node. With merged pages, the difference to its guests is less.
@@ -37,8 +37,8 @@ pub(crate) struct Cluster {
     /// The readable reports of the agents.
     reports: BTreeMap<NodeName, AgentReport>,
     resources: Resources,
-    /// The volumes of the hookscripts of all guests.
-    hookscripts: BTreeSet<String>,
+    /// The hookscripts and `cicustom` files of all guests.
+    snippets: BTreeSet<(LocalResource, String)>,
 }
 
 impl Cluster {
@@ -47,10 +47,15 @@ impl Cluster {
         Self::try_read(layout, now).map_err(|e| e.to_string())
     }
 
-    /// The hookscripts on local storages, as this node has them. Blocks.
+    /// The snippets on local storages, as this node has them. Blocks.
     pub(crate) fn local_hookscripts(&self, layout: &Layout) -> BTreeMap<String, Hookscript> {
-        let check = |it: &String| Some((it.clone(), self.resources.local_hookscript(layout, it)?));
-        self.hookscripts.iter().filter_map(check).collect()
+        let check = |(resource, volume): &(LocalResource, String)| {
+            Some((
+                volume.clone(),
+                self.resources.local_snippet(layout, *resource, volume)?,
+            ))
+        };
+        self.snippets.iter().filter_map(check).collect()
     }
 
     /// The memory for starts that each working agent has offered.
@@ -131,7 +136,7 @@ impl Cluster {
             offers.flat_map(|(node, it)| it.guests.iter().map(move |it| ((node, it.vmid), it)));
         let offers = BTreeMap::from_iter(offers);
         let online = BTreeSet::from_iter(nodes.iter().filter(|it| it.online).map(|it| &it.name));
-        let (mut guests, mut hookscripts) = (Vec::new(), BTreeSet::new());
+        let (mut guests, mut all_snippets) = (Vec::new(), BTreeSet::new());
         for (id, entry) in list.valid_guests() {
             let (rules, last) = (ha.rules(id), status.guests.get(&id));
             // A guest without a status may run.
@@ -173,23 +178,32 @@ impl Cluster {
                 kind: entry.kind.unwrap_or_default(),
                 ha: rules,
                 resources: resources.of_guest(id, &lines),
+                unchecked_on: if resources.has_unchecked_disk(&lines) {
+                    names.clone()
+                } else {
+                    BTreeSet::new()
+                },
                 occupied: last.filter(|it| it.runs).map(|it| it.occupied),
                 ..guest(id, &entry.node, &config, offer)
             };
-            if let Some(volume) = lines.at_next_start("hookscript") {
-                let shared = resources.shared_hookscript(volume);
+            for (resource, volume) in snippets(&lines) {
+                let shared = resources.shared_snippet(volume);
                 let on = |node: &NodeName| {
                     shared.or_else(|| offer_of(node)?.hookscripts.get(volume).copied())
                 };
                 let nodes_with = |script| {
                     BTreeSet::from_iter(names.iter().filter(|it| on(it) == Some(script)).cloned())
                 };
-                guest.makes_room_on = nodes_with(Hookscript::MakesRoom);
-                guest.resources.push((
-                    LocalResource::Hookscript,
-                    &names - &nodes_with(Hookscript::Missing),
-                ));
-                hookscripts.insert(volume.to_owned());
+                if resource == LocalResource::Hookscript {
+                    guest.makes_room_on = nodes_with(Hookscript::MakesRoom);
+                }
+                guest
+                    .resources
+                    .push((resource, &names - &nodes_with(Hookscript::Missing)));
+                guest
+                    .unchecked_on
+                    .extend(names.iter().filter(|node| on(node).is_none()).cloned());
+                all_snippets.insert((resource, volume.to_owned()));
             }
             guests.push(guest);
         }
@@ -218,7 +232,7 @@ impl Cluster {
             facts,
             reports,
             resources,
-            hookscripts,
+            snippets: all_snippets,
         }))
     }
 }
@@ -246,7 +260,7 @@ fn node_size(
         let here = list.valid_guests().filter(|(_, guest)| guest.node == *node);
         let by_guests = here.filter_map(|(id, _)| Some(status.guests.get(&id)?.occupied));
         let own_use = (own.memory.saturating_sub(own.available)).saturating_sub(by_guests.sum());
-        own_use.max(LEAST_OWN_USE) + Settings::default().host.reserve_memory
+        own_use.max(LEAST_OWN_USE) + Settings::default().host.reserve(own.memory)
     });
     Some(NodeSize {
         cpus: own.cpus,

@@ -201,7 +201,7 @@ fn warnings(state: &State, now: Moment) -> Vec<String> {
         }
     }
     if !state.problems.is_empty() {
-        let problems = counted(state.problems.len(), "problem");
+        let problems = counted(state.distinct_problems().len(), "problem");
         lines.push(format!("{problems}: see `vm-autoscale doctor`"));
     }
     lines
@@ -294,7 +294,12 @@ fn free_for_starts(capacity: MemoryCapacity) -> String {
     if capacity.lacks > Mib::ZERO {
         line += &format!("; the node lacks {}", capacity.lacks);
     }
-    line.extend(capacity.overcommit.map(|figure| format!("\n{figure}")));
+    line.extend(
+        capacity
+            .overcommit
+            .filter(|figure| figure.is_near())
+            .map(|figure| format!("\n{figure}")),
+    );
     line + "\n"
 }
 

@@ -1,5 +1,6 @@
 //! The agent: its parts, and the order in which a start, a tick and a stop use them.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
     Change, ChangeResult, ClusterFindings, EventKind, Mib, Moment, NodeName, Outcome, Plan,
-    Reading, Reclaimed, Snapshot, VmId,
+    Reading, Reclaimed, Resource, Selection, Snapshot, VmId, VmView,
 };
 use vm_autoscale_observe::Readings;
 use vm_autoscale_pve::{CommandLimits, Qm};
@@ -128,9 +129,16 @@ impl Agent {
             let events = &mut self.records.events;
             events.open(&self.config.notify, layout, node).await?;
         }
-        let presence = self.observe().await.presence();
+        let readings = self.observe().await;
         let (process, records) = (&self.process, &mut self.records);
-        let managed = presence.values().filter(|vm| vm.owner == process.node);
+        let is_selected = |vm: &VmView| {
+            vm.unreadable.is_some()
+                || self.config.settings.selection(&vm.candidate()) != Selection::No
+        };
+        let managed = readings
+            .vms
+            .values()
+            .filter(|vm| vm.owner == process.node && is_selected(vm));
         records.record_start(managed.count(), &self.config);
         if process.writes() {
             records.start_samples(&process.layout);
@@ -155,14 +163,7 @@ impl Agent {
             self.changes
                 .executor
                 .bring_online(&snapshot, &self.config.settings);
-            for (vm, size) in &self.changes.reclaimed.configured {
-                // The last step of a release deletes the learned state.
-                let is_released = self.activity().is_reserved(*vm)
-                    || self.learning.learned.vm_state(*vm).is_none();
-                if !snapshot.vms.contains_key(vm) && self.guests().is_here(*vm) && !is_released {
-                    self.warn_of_reduced(*vm, *size, "because it is no longer managed");
-                }
-            }
+            self.announce_returns(&plan);
             self.changes.executor.keep_hard_limits(&snapshot);
             self.changes.begin_all(&mut plan, &self.inputs.observer);
             self.follow_reclaimed(&plan.reclaimed);
@@ -174,7 +175,7 @@ impl Agent {
         if self.process.writes() {
             self.weekly.tick(&self.process, &self.config, &self.records);
         }
-        commands::decided(self, &snapshot, plan.recommended);
+        commands::decided(self, &of_managed(&snapshot, &plan), plan.recommended);
         let (settings, records) = (&self.config.settings, &mut self.records);
         self.services.export_metrics(records, &settings.metrics);
         records
@@ -192,8 +193,25 @@ impl Agent {
         }
     }
 
-    /// Names a guest that stays below its configured `size`, unless pvestatd looks after it.
-    fn warn_of_reduced(&self, vm: VmId, size: Mib, why: &str) {
+    /// Names the guests that have opted out since the last tick, and are below their configured memory.
+    fn announce_returns(&self, plan: &Plan) {
+        for (vm, size) in &plan.reclaimed.configured {
+            let was_managed = self.state().is_some_and(|state| state.vm(*vm).is_some());
+            if was_managed
+                && plan.verdict(*vm, Resource::Memory).is_none()
+                && !self.activity().is_reserved(*vm)
+            {
+                let guest = self.guests().vm_ref(*vm);
+                tracing::info!(
+                    VMID = vm.get(),
+                    "{guest} is no longer managed; it gets its configured {size} back as soon as the node has the memory"
+                );
+            }
+        }
+    }
+
+    /// Names a guest that stays below its configured `size` after the agent's stop, unless pvestatd looks after it.
+    fn warn_of_reduced(&self, vm: VmId, size: Mib) {
         if self
             .guests()
             .config(vm)
@@ -202,8 +220,8 @@ impl Agent {
             let guest = self.guests().vm_ref(vm);
             tracing::warn!(
                 VMID = vm.get(),
-                "{guest} has less than its configured {size}, and does not get the rest back {why}; `vm-autoscale release \
-                 {vm}` returns its memory"
+                "{guest} has less than its configured {size}, and does not get the rest back while the agent is stopped; \
+                 `vm-autoscale release {vm}` returns its memory"
             );
         }
     }
@@ -218,7 +236,7 @@ impl Agent {
             .complete(&mut readings, &self.process.layout, settings, samples);
         self.commands.account.fill_in(&mut readings);
         if let Reading::Known { value: others, .. } = &mut readings.others {
-            self.failover.correct(others, settings.host.reserve_memory);
+            self.failover.correct(others, &settings.host);
         }
         let snapshot = readings.assemble(findings);
         let mut plan = self.learning.plan(&snapshot, settings);
@@ -234,6 +252,9 @@ impl Agent {
     }
 
     async fn observe(&mut self) -> Readings {
+        self.inputs
+            .observer
+            .also_read(self.learning.learned.possibly_reduced());
         let (settings, activity) = (&self.config.settings, &mut self.changes.activity);
         let readings = self.inputs.read(settings, activity).await;
         let observer = &mut self.inputs.observer;
@@ -288,8 +309,9 @@ impl Agent {
         }
         self.services.note_pve_silence(&mut self.records);
         let (settings, guests) = (&self.config.settings, &self.inputs.observer);
+        let managed = of_managed(snapshot, plan);
         self.records
-            .record_decision(snapshot, plan, settings, guests);
+            .record_decision(&managed, plan, settings, guests);
         if !self.process.writes() {
             for change in &plan.changes {
                 tracing::info!(
@@ -314,7 +336,7 @@ impl Agent {
             };
             self.failover.tick(&tick, &mut self.records.problems);
         }
-        let mut state = self.state_after(snapshot, plan);
+        let mut state = self.state_after(&managed, plan);
         self.commands.ranges.fill_in(&mut state);
         self.records.state.replace(state);
         // Forget deleted VMs, but only if /etc/pve has answered: otherwise the list of guests can be outdated.
@@ -487,7 +509,7 @@ impl Agent {
         let reduced = self.changes.return_what_fits();
         self.finish(super::STOP_WITHIN).await;
         for (vm, size) in reduced {
-            self.warn_of_reduced(vm, size, "while the agent is stopped");
+            self.warn_of_reduced(vm, size);
         }
         self.records.stop_samples(&self.config.settings).await;
         if self.process.writes() {
@@ -533,4 +555,16 @@ impl Agent {
             self.changes.executor.recover().await;
         }
     }
+}
+
+/// `snapshot` without the guests that are in it only to get back what the agent has taken.
+fn of_managed<'a>(snapshot: &'a Snapshot, plan: &Plan) -> Cow<'a, Snapshot> {
+    if plan.verdicts.len() == snapshot.vms.len() * Resource::ALL.len() {
+        return Cow::Borrowed(snapshot);
+    }
+    let mut managed = snapshot.clone();
+    managed
+        .vms
+        .retain(|vm, _| plan.verdict(*vm, Resource::Cpu).is_some());
+    Cow::Owned(managed)
 }

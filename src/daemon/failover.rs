@@ -17,8 +17,8 @@ use vm_autoscale_model::failover::{
 };
 use vm_autoscale_model::report::NeedReport;
 use vm_autoscale_model::{
-    GuestKind, MemoryCapacity, Mib, Moment, NodeName, OtherNode, Power, Settings, Snapshot, Stored,
-    VmId,
+    GuestKind, HostLimits, MemoryCapacity, Mib, Moment, NodeName, OtherNode, Power, Settings,
+    Snapshot, Stored, VmId,
 };
 use vm_autoscale_observe::{LocalGuest, Observer};
 use vm_autoscale_pve::failover::counted_by_manager;
@@ -151,10 +151,11 @@ impl FailoverWatch {
     }
 
     /// Counts the memory of the `others` as their own agents do. A node without one keeps the figure of pvestatd.
-    pub(super) fn correct(&self, others: &mut [OtherNode], reserve: Mib) {
+    pub(super) fn correct(&self, others: &mut [OtherNode], limits: &HostLimits) {
         for node in others {
             if let Some(free) = self.for_starts.get(&node.name) {
-                node.memory_available = (*free + reserve).min(node.memory_total);
+                node.memory_available =
+                    (*free + limits.reserve(node.memory_total)).min(node.memory_total);
             }
         }
     }
@@ -310,7 +311,7 @@ impl FailoverWatch {
         });
         let offer = NodeOffer {
             for_starts,
-            kept: own_use + tick.settings.host.reserve_memory,
+            kept: own_use + tick.settings.host.reserve(tick.snapshot.host.memory_total),
             has_warned: self.has_warned,
             own_peaks: self.own_peaks.clone(),
             counted: self.counted.and_then(|(counted, _)| counted),

@@ -1,9 +1,11 @@
-//! The warnings about a node that can run out of memory: too much overcommit, and a ZFS cache that shrinks too slowly.
+//! The warnings about a node that can run out of memory: too much overcommit, huge pages that are refilled, and a ZFS cache that
+//! shrinks too slowly.
 
 use vm_autoscale_decide::{ENOUGH_SWAP, safe_overcommit};
-use vm_autoscale_host::NodeMemory;
 use vm_autoscale_host::file::read_text;
 use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::{MAX_PTES_NONE, NodeMemory};
+use vm_autoscale_model::failover::FailoverAnswer;
 use vm_autoscale_model::{Finding, Mib, Protection, Subject};
 use vm_autoscale_record::State;
 
@@ -17,8 +19,10 @@ pub(super) fn beyond_safe_limit(state: &State) -> Option<Finding> {
     let excess = figure.configured_mib.saturating_sub(figure.safe_mib);
     let swap = Mib::gib((state.host.memory_total.as_f64() * ENOUGH_SWAP / 1024.0).ceil() as u64);
     let raise = match figure.protection {
+        _ if figure.refills_huge_pages => " No overcommit is safe while khugepaged refills huge pages.".to_owned(),
         protection if figure.ratio(figure.safe_mib) + 0.01 < safe_overcommit(protection) => {
-            " Only managed Linux VMs raise the limit: see `vm-autoscale manage`.".to_owned()
+            " Only managed Linux VMs raise the limit, as far as their need and their minimum (`memory.min`, or else `balloon`) are below \
+             their size.".to_owned()
         }
         Protection::Reserve => format!(
             " {swap} of swap space on the node raise the limit to at most {}.",
@@ -38,12 +42,35 @@ pub(super) fn beyond_safe_limit(state: &State) -> Option<Finding> {
     Some(Finding::new(Subject::Node, text))
 }
 
+/// The warning for a node that relies on reclaiming: it is overcommitted, or a failover needs ballooning.
+pub(super) fn refilled_huge_pages(state: &State) -> Option<Finding> {
+    let figure = state
+        .host
+        .capacity?
+        .overcommit
+        .filter(|it| it.refills_huge_pages)?;
+    let needs_ballooning = state.failover.as_ref().is_some_and(|failover| {
+        let mut answers = failover.nodes.iter().map(|loss| loss.ha.answer);
+        answers.any(|answer| answer == FailoverAnswer::WithBallooning)
+    });
+    let text = format!(
+        "this node relies on ballooning, but khugepaged refills the huge pages from which a balloon has freed memory. Run \
+         `echo 0 > /sys/{MAX_PTES_NONE}`. To keep that after a reboot, run \
+         `echo 'w /sys/{MAX_PTES_NONE} - - - - 0' > /etc/tmpfiles.d/khugepaged.conf`"
+    );
+    (figure.configured_mib > figure.capacity_mib || needs_ballooning)
+        .then(|| Finding::new(Subject::Node, text))
+}
+
 /// The agent counts the ARC above its minimum as free. By default, OpenZFS 2.2 frees only 10,000 pages of it for each
-/// request of the kernel (arc_os.c: arc_shrinker_count).
-pub(super) fn slow_zfs_cache(layout: &Layout) -> Option<Finding> {
+/// request of the kernel (arc_os.c: arc_shrinker_count). That matters only if the guests need the memory of the ARC, or nearly fill the node.
+pub(super) fn slow_zfs_cache(layout: &Layout, state: &State) -> Option<Finding> {
     const PARAMETER: &str = "module/zfs/parameters/zfs_arc_shrinker_limit";
     let cache = NodeMemory::arc_reclaimable(&layout.proc()).ok();
-    let cache = cache.filter(|cache| *cache > Mib::ZERO)?;
+    let figure = state.host.capacity?.overcommit?;
+    let is_needed =
+        |cache: Mib| figure.is_near() || figure.configured_mib + cache > figure.capacity_mib;
+    let cache = cache.filter(|cache| *cache > Mib::ZERO && is_needed(*cache))?;
     let limit: u64 = read_text(&layout.sys().join(PARAMETER))
         .ok()?
         .trim()

@@ -7,7 +7,7 @@ use super::formats::unknown_formats;
 use super::guest::{VmFindings, examine, managed_vms};
 use super::imported::imported_limits;
 use super::opt_in::{name_opt_in_hint, tag_opt_in_hint};
-use super::overcommit::{beyond_safe_limit, slow_zfs_cache};
+use super::overcommit::{beyond_safe_limit, refilled_huge_pages, slow_zfs_cache};
 use super::{failed, failure, leftovers};
 use vm_autoscale_cluster::{self as cluster, HaStatus, Mounted};
 use vm_autoscale_host::paths::Layout;
@@ -76,7 +76,16 @@ impl DoctorReport {
         };
         let settings = settings.unwrap_or_default();
 
-        let overcommit = state.as_ref().ok().and_then(beyond_safe_limit);
+        let overcommit = state.as_ref().map_or_else(
+            |_| Default::default(),
+            |state| {
+                [
+                    beyond_safe_limit(state),
+                    refilled_huge_pages(state),
+                    slow_zfs_cache(layout, state),
+                ]
+            },
+        );
 
         // Check the agent, then the node (unless one VM was requested), then each VM.
         let (mut checks, mut attention, troubled) = check_agent(state.clone(), only);
@@ -84,8 +93,7 @@ impl DoctorReport {
         let mut notes = Vec::new();
         if only.is_none() {
             checks.extend(check_node(layout, node, &vms).await);
-            attention.extend(overcommit);
-            attention.extend(slow_zfs_cache(layout));
+            attention.extend(overcommit.into_iter().flatten());
             attention.extend(crate::self_test::leftover_warnings(layout, node));
             attention.extend(imported_limits(layout, &settings));
             check_settings(layout, &settings, &datacenter, &mut checks, &mut notes);

@@ -297,10 +297,12 @@ fn a_setting_that_is_not_understood_makes_the_answer_unknown_and_is_named() {
     }
 }
 
+const UNCHECKED: &str = "unknown: guest 101 needs files that cannot be checked";
+
 #[test]
 fn a_guest_starts_only_where_its_disks_and_devices_are() {
     let lab = Lab::new();
-    lab.write("storage.cfg", "lvmthin: thin\n\nzfspool: tank\n\nrbd: ceph\n\nlvm: san\n\tshared 1\n\nnfs: nas\n\tnodes pve1,pve3\n");
+    lab.write("storage.cfg", "lvmthin: thin\n\nzfspool: tank\n\nrbd: ceph\n\nlvm: san\n\tshared 1\n\nother: plugin\n\nglusterfs: gluster\n\nnfs: nas\n\tnodes pve1,pve3\n");
     lab.write("replication.cfg", "local: 101-0\n\ttarget pve2\n");
     lab.write("mapping/pci.cfg", "gpu\n\tmap node=pve1,path=0000:01:00\n\nnic\n\tmap node=pve2,path=0000:02:00\n\tmap node=pve1,path=0000:02:00\n");
     let [disk, device] =
@@ -313,7 +315,18 @@ fn a_guest_starts_only_where_its_disks_and_devices_are() {
         ("scsi0: nas:101/vm-101-disk-0.raw", &disk),
         ("scsi0: removed:vm-101-disk-0", &disk),
         ("efidisk0: thin:vm-101-disk-0", &disk),
-        ("scsi1: /dev/sdb", &disk),
+        ("scsi1: /dev/sdb", UNCHECKED),
+        ("scsi1: plugin:vm-101-disk-1", UNCHECKED),
+        ("scsi1: gluster:101/vm-101-disk-1.raw", "yes"),
+        (
+            "cicustom: user=nas:snippets/web.yaml",
+            "no: a cloud-init file of guest 101 is not on pve2",
+        ),
+        (
+            "cicustom: user=gluster:snippets/web.yaml,network=local:snippets/net.yaml",
+            UNCHECKED,
+        ),
+        ("cicustom: user=gluster:snippets/web.yaml", "yes"),
         ("scsi1: /dev/sdb,shared=1", "yes"),
         ("ide2: local:iso/debian.iso,media=cdrom", &disk),
         ("ide2: none,media=cdrom", "yes"),

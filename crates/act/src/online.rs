@@ -66,16 +66,19 @@ impl Onliner {
         }
         let here = snapshot.vms.values().filter(|vm| vm.owner == snapshot.node);
         for vm in here.filter(|vm| vm.kind() == GuestKind::Qemu && vm.power == Power::Running) {
-            let own = match settings.selection(&vm.candidate()) {
-                Selection::Managed(own) if own.guest_agent.onlines_vcpus() => own,
+            // A guest that has opted out is here only while it gets back what the agent has taken.
+            let own = match settings.after_opt_in(&vm.candidate()) {
+                Ok(own) if own.guest_agent.onlines_vcpus() => own,
                 _ => continue,
             };
             let visits = allowed
                 .entry(vm.id)
                 .or_insert(before.remove(&vm.id).unwrap_or_default());
             visits.is_explicit = own.guest_agent == GuestAgentUse::Online;
-            let is_auto =
-                || own.scheduled_at(snapshot.at, &settings.zone).settings.mode == Mode::Auto;
+            let is_auto = || {
+                own.scheduled_at(snapshot.at, &settings.zone).settings.mode == Mode::Auto
+                    && settings.selection(&vm.candidate()) != Selection::No
+            };
             let is_free = vm.lock.is_none() && vm.hold.is_none() && vm.running_changes.is_empty();
             let is_due = visits.last.is_none_or(|last| last.elapsed() >= AGAIN_AFTER);
             let offline = [

@@ -52,7 +52,8 @@ impl Grid {
                 let headroom = VmSettings::default().cpu.rule.headroom;
                 self.fit(first * (1.0 + headroom.fraction()))
             }
-            Resource::Memory => self.fit(first + memory_margin(Mib::from_f64(first)).as_f64()),
+            Resource::Memory => self
+                .fit(first + memory_margin(Mib::from_f64(first), Mib::from_f64(self.max)).as_f64()),
         }
     }
 

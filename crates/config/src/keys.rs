@@ -259,7 +259,17 @@ pub(super) static NODE: LazyLock<Vec<Key<Settings>>> = LazyLock::new(|| {
         Node::with_range("host.max_cpu", PERCENTAGE, field!(host.max_cpu)),
         Node::any("host.cpu_overcommit", field!(host.cpu_overcommit)),
         Node::with_range("host.max_memory", PERCENTAGE, field!(host.max_memory)),
-        Node::with_range("host.reserve_memory", RESERVE, field!(host.reserve_memory)),
+        Node::with_range(
+            "host.reserve_memory",
+            RESERVE,
+            (
+                |settings| &settings.host.reserve_memory,
+                |settings, reserve| {
+                    settings.host.reserve_memory = reserve;
+                    settings.host.is_reserve_written = true;
+                },
+            ),
+        ),
         Node::any("host.memory_overcommit", field!(host.memory_overcommit)),
         Node::any("host.failover_fit", field!(host.failover_fit)),
         Node::with_range("history.max_size", HISTORY, field!(history.max_size)),

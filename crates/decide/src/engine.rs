@@ -64,6 +64,10 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
         questions: (proposals.iter_mut())
             .filter_map(|p| p.question.take())
             .collect(),
-        verdicts: proposals.into_iter().map(|p| p.verdict).collect(),
+        verdicts: proposals
+            .into_iter()
+            .filter(|p| p.is_selected)
+            .map(|p| p.verdict)
+            .collect(),
     }
 }

@@ -27,15 +27,16 @@ use vm_autoscale_model::{GuestKind, Mib, VmId};
 use fit::Footprint;
 use placement::Placement;
 
+pub use crate::guest::least_size::least_size;
 pub use crate::tuning::BALLOON_FREES;
-pub use offer::{least_size, offer_of_managed};
+pub use offer::offer_of_managed;
 
 /// The answers for all nodes of a cluster.
 pub fn failover(facts: &ClusterFacts) -> Failover {
     let cluster = Cluster::new(facts, &[]);
     let at_best = with_present_use(facts);
     let at_best = at_best.as_ref().map(|facts| Cluster::new(facts, &[]));
-    let takeover = |lost, scope| {
+    let if_resources_exist = |lost, scope| {
         let verdict = cluster.takeover(lost, scope, true);
         let at_best = at_best.as_ref().filter(|_| verdict.lacks_mib > Mib::ZERO);
         match at_best.map(|cluster| cluster.takeover(lost, scope, false)) {
@@ -46,6 +47,26 @@ pub fn failover(facts: &ClusterFacts) -> Failover {
                 ..verdict
             },
             Some(best) if best.lacks_mib == Mib::ZERO => best,
+            _ => verdict,
+        }
+    };
+    let takeover = |lost, scope| {
+        let verdict = if_resources_exist(lost, scope);
+        let homeless = cluster.homeless(lost, scope);
+        let arrives_unchecked = |guest: &GuestFacts| {
+            let mut targets = verdict.placement.iter();
+            targets.any(|to| guest.unchecked_on.contains(&to.node) && to.guests.contains(&guest.id))
+        };
+        let unchecked = homeless.iter().find(|(guest, _)| arrives_unchecked(guest));
+        match unchecked {
+            Some((guest, _)) if verdict.answer != FailoverAnswer::No => Takeover {
+                answer: FailoverAnswer::No,
+                unknown: true,
+                obstacle: Some(FailoverObstacle::Unchecked {
+                    vmid: Some(guest.id),
+                }),
+                ..verdict
+            },
             _ => verdict,
         }
     };

@@ -12,34 +12,42 @@ pub use vm_autoscale_model::memory_margin;
 /// The number of consecutive low readings before a shrink.
 pub(super) const LOW_READINGS: u32 = 2;
 
-/// The free memory below which a guest grows, whatever the policy wants.
+/// The [`memory_margin`] of `vm` for this need.
+pub(super) fn margin(vm: &VmView, need: Mib) -> Mib {
+    memory_margin(need, vm.configured_options.most_memory())
+}
+
+/// The free memory below which `vm` grows, whatever the policy wants.
+pub(super) fn least_free(vm: &VmView, need: Mib) -> Mib {
+    least_free_of(vm.kind(), vm.configured_options.most_memory(), need)
+}
+
+/// The same for a guest of this `kind` and configured `size`.
 ///
 /// A container often runs well with less than the margin of a VM, because the kernel drops file cache first. A tenth of
 /// the need is enough there, so that a container with its configured memory does not count as under pressure. A shrink still
 /// leaves the whole margin.
-pub(super) fn least_free(kind: GuestKind, need: Mib) -> Mib {
+pub(super) fn least_free_of(kind: GuestKind, size: Mib, need: Mib) -> Mib {
     match kind {
-        GuestKind::Qemu => memory_margin(need),
+        GuestKind::Qemu => memory_margin(need, size),
         GuestKind::Lxc => least_memory(need).saturating_sub(need),
     }
 }
 
 /// The least memory for a container with this need: a tenth more, at least 64 MiB more.
 pub fn least_memory(need: Mib) -> Mib {
-    need + Mib((need.0 / 10).max(64)).min(memory_margin(need))
+    need + Mib(need.0 / 10).min(memory_margin(need, need)).max(Mib(64))
 }
 
 /// Whether the agent reads the guest's memory every second, because a shortage is near.
 pub fn is_tight(need: &MemoryNeed) -> bool {
-    need.pressure
-        || need
-            .available
-            .is_some_and(|available| available < memory_margin(need.need))
+    let lacks_margin = |available| available < memory_margin(need.need, need.need + available);
+    need.pressure || need.available.is_some_and(lacks_margin)
 }
 
-/// Whether a shortage is so severe that a scale-up does not wait for the cooldown.
-pub(super) fn is_under_pressure(need: &MemoryNeed) -> bool {
-    let margin = memory_margin(need.need).0;
+/// Whether a shortage is so near that a scale-up does not wait for the cooldown.
+pub(super) fn is_under_pressure(vm: &VmView, need: &MemoryNeed) -> bool {
+    let margin = margin(vm, need.need).0;
     let is_used_up = need
         .available
         .is_some_and(|available| available.0 < margin / 2);
@@ -130,7 +138,7 @@ pub(super) fn blocked(vm: &VmView, snapshot: &Snapshot) -> Option<Reason> {
 }
 
 /// The least memory that a shrink leaves to a guest. An error says why memory must not be taken.
-pub(super) fn memory_floor(need: &MemoryNeed) -> Result<Mib, Reason> {
+pub(super) fn memory_floor(vm: &VmView, need: &MemoryNeed) -> Result<Mib, Reason> {
     if need.includes_cache {
         return Err(Reason::Unmeasured {
             why: Missing::PageCache,
@@ -141,5 +149,5 @@ pub(super) fn memory_floor(need: &MemoryNeed) -> Result<Mib, Reason> {
             need: vm_autoscale_model::Amount::Memory(need.need),
         });
     }
-    Ok(need.need + memory_margin(need.need))
+    Ok(need.need + margin(vm, need.need))
 }

@@ -15,6 +15,7 @@ mod memory_rule;
 mod method_changes;
 mod methods;
 mod offline_vcpus;
+mod opted_out;
 mod page_cache;
 mod peaks;
 mod properties;

@@ -43,6 +43,8 @@ pub(crate) const STEP_COVERS: f64 = 4.0;
 pub(crate) const NEXT_STEP_BEFORE: f64 = 2.0;
 /// Memory that was given ahead of a rise goes back when the rise has paused for this long.
 pub(crate) const UNUSED_AFTER: Duration = Duration::from_secs(120);
+/// The same for a container, whose unused limit occupies nothing. On the public traces, two minutes caused a shortage.
+pub(crate) const UNUSED_IN_CONTAINER_AFTER: Duration = Duration::from_secs(600);
 /// If an obstacle prevents that for this long, the policy decides. It is the window of `adaptive`.
 pub(crate) const UNUSED_EXPIRES: Duration = Duration::from_secs(3 * 3600);
 
@@ -54,6 +56,8 @@ pub(crate) const NEARLY_FULL: f64 = 0.9;
 pub(crate) const DROP_OF_KILL: f64 = 0.15;
 /// The same if a fast rise would have filled the guest within this many seconds after its last reading.
 pub(crate) const UNSEEN_RISE: f64 = 2.0;
+/// For this long, a need that the guest has held explains a peak that the node has seen. The node reports a peak for up to 80 s.
+pub(crate) const STEADY_PEAK_COUNTS: Duration = Duration::from_secs(120);
 /// The time for which the scale-up after a kill waits for capacity on the node.
 pub(crate) const GROWTH_WAITS: Duration = Duration::from_secs(600);
 /// The time for which a counted kill waits for the confirmation of the node, whose readings are 5 s apart.
@@ -66,9 +70,7 @@ pub(crate) const WORTHWHILE: Mib = Mib(512);
 /// The memory above its margin that a VM keeps when it shrinks for pvestatd's target, so that a small rise causes no scale-up. Below
 /// the node's reserve, every VM keeps half of it.
 pub(crate) const ABOVE_MARGIN: Mib = Mib(512);
-/// A VM without `deflate-on-oom` goes below this fraction of its configured size only after others have shrunk. A program that
-/// outruns the balloon depends on the memory that the guest still has.
-pub(crate) const DEEP_BELOW: f64 = 0.75;
+
 /// The memory beyond earlyoom's threshold, which gives a scale-up the time to arrive.
 pub(crate) const EARLYOOM_LEAD: Mib = Mib(256);
 /// The smallest allowance for memory that a guest's kernel reserves without writing to it, for example for a crash kernel. The
@@ -90,7 +92,7 @@ pub(crate) const NUMA_RESERVE: Mib = Mib::gib(2);
 
 /// The buffer as a fraction of the node, and its range. It lets a VM get reclaimed memory back without waiting for another to shrink.
 pub(crate) const BUFFER: f64 = 0.04;
-pub(crate) const BUFFER_RANGE: (Mib, Mib) = (Mib::gib(1), Mib::gib(16));
+pub(crate) const BUFFER_RANGE: (Mib, Mib) = (Mib(256), Mib::gib(16));
 /// The fraction of the buffer that may be missing without a change, and below which the buffer counts as gone.
 pub(crate) const SLACK: f64 = 0.25;
 /// With this fraction of the node available, swapping and stalls come from a container at its own limit.

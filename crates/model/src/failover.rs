@@ -188,6 +188,8 @@ pub enum LocalResource {
     Device,
     /// The file of its hookscript.
     Hookscript,
+    /// A file that its `cicustom` names.
+    CloudInitFile,
 }
 
 /// A reason against a takeover other than the amount of memory.
@@ -216,6 +218,11 @@ pub enum FailoverObstacle {
         resource: LocalResource,
         /// The node.
         node: NodeName,
+    },
+    /// A guest needs a path, a type of storage or a file that the agent cannot check on other nodes. The answer is then unknown.
+    Unchecked {
+        /// The guest; null if the caller may not see it.
+        vmid: Option<VmId>,
     },
     /// A node that would get guests does not report its size.
     NoStatus {
@@ -309,6 +316,7 @@ impl Failover {
             if let Some(
                 FailoverObstacle::NoNode { vmid }
                 | FailoverObstacle::TooFewCpus { vmid }
+                | FailoverObstacle::Unchecked { vmid }
                 | FailoverObstacle::NotOnNode { vmid, .. },
             ) = &mut takeover.obstacle
             {

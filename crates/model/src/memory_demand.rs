@@ -28,6 +28,9 @@ pub struct MemoryDemand {
     pub requests: Vec<MakeRoomRequest>,
     /// The part of the available memory that is in the ZFS ARC.
     pub arc: Mib,
+    /// Whether khugepaged takes back what balloons have freed.
+    #[serde(skip)]
+    pub refills_huge_pages: bool,
     /// The swap space in use.
     pub swapped: Mib,
     /// All swap space.

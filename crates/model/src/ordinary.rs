@@ -1,8 +1,8 @@
 //! Separates the ways in which guests are commonly configured from faults.
 
 use crate::{
-    Amount, CapabilityCause, ConfiguredOptions, CpuMethod, MemoryMethod, Method, Reason, Resource,
-    VmSettings,
+    Amount, CapabilityCause, ConfiguredOptions, CpuMethod, MemoryMethod, Method, Mib, Reason,
+    Resource, VmSettings, memory_margin,
 };
 
 impl CapabilityCause {
@@ -48,7 +48,7 @@ impl CapabilityCause {
 const TOLERANCE: f64 = 0.05;
 
 impl Reason {
-    /// Whether a guest at its memory limit has enough for its `need`, and lacks only a small part of the free margin that the
+    /// Whether a guest at its memory limit has enough for its `need`, and lacks only the free margin that the
     /// agent would give it. Such a guest is nearly full, but not starved.
     pub fn lacks_only_margin(&self, need: Option<Amount>) -> bool {
         let (Self::AtMax {
@@ -61,9 +61,12 @@ impl Reason {
         else {
             return false;
         };
-        limit.resource() == Resource::Memory
-            && wants.value() <= limit.value() * (1.0 + TOLERANCE)
-            && need.is_some_and(|need| need.value() <= limit.value() * (1.0 - TOLERANCE))
+        let (Amount::Memory(limit), Some(Amount::Memory(need))) = (*limit, need) else {
+            return false;
+        };
+        let with_margin = need + memory_margin(need, limit) + Mib(1);
+        wants.value() <= with_margin.as_f64().max(limit.as_f64() * (1.0 + TOLERANCE))
+            && need.as_f64() <= limit.as_f64() * (1.0 - TOLERANCE)
     }
 }
 

@@ -17,6 +17,9 @@ pub struct Overcommit {
     pub safe_mib: Mib,
     /// What protects the guests of this node.
     pub protection: Protection,
+    /// Whether khugepaged takes back what balloons have freed. No overcommit is safe then.
+    #[serde(default)]
+    pub refills_huge_pages: bool,
 }
 
 /// What prevents an OOM kill in the seconds that ballooning takes.
@@ -35,6 +38,11 @@ impl Overcommit {
     /// The configured memory that can be added within the safe limit.
     pub fn left(self) -> Mib {
         self.safe_mib.saturating_sub(self.configured_mib)
+    }
+
+    /// Whether the node is so full that its safe limit is of interest.
+    pub fn is_near(self) -> bool {
+        self.ratio(self.configured_mib) >= 0.75
     }
 
     /// Whether the node is beyond its safe limit, by at least the 0.01 that its sentence can show.

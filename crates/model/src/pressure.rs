@@ -72,7 +72,8 @@ impl PressureGauge {
 
 /// Whether `available` is little for a guest with this `need`: less than two margins, and less than a quarter of its memory.
 pub fn is_little_available(need: Mib, available: Mib) -> bool {
-    available.0 < (memory_margin(need).0 * 2).min(need.0.saturating_add(available.0) / 4)
+    let all = Mib(need.0.saturating_add(available.0));
+    available.0 < (memory_margin(need, all).0 * 2).min(all.0 / 4)
 }
 
 #[cfg(test)]

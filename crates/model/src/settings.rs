@@ -308,12 +308,28 @@ pub struct HostLimits {
     pub cpu_overcommit: Option<Ratio>,
     /// The largest memory usage of the node.
     pub max_memory: Percent,
-    /// The memory that must stay available.
+    /// The value of the key. Use [`Self::reserve`].
     pub reserve_memory: Mib,
+    /// Whether the admin has written `reserve_memory`.
+    #[serde(skip)]
+    pub is_reserve_written: bool,
     /// The largest amount of committed memory, as a multiple of the usable memory; `None` means no limit.
     pub memory_overcommit: Option<Ratio>,
     /// The VMs that grow only as far as another node could run them.
     pub failover_fit: FailoverFit,
+}
+
+impl HostLimits {
+    /// The memory that must stay available on a node that has `total`. The built-in reserve is at most a sixteenth of that, in steps of
+    /// 128 MiB.
+    pub fn reserve(&self, total: Mib) -> Mib {
+        if self.is_reserve_written {
+            self.reserve_memory
+        } else {
+            self.reserve_memory
+                .min(Mib((total.0 / 16).next_multiple_of(128)))
+        }
+    }
 }
 
 /// The VMs that grow only as far as at least one other online node could run them.

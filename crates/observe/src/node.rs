@@ -74,6 +74,7 @@ impl Node {
             }
             Err(e) => (Mib::ZERO, Reading::unknown(e.to_string())),
         };
+        demand.refills_huge_pages = NodeMemory::refills_huge_pages(&layout.sys());
         demand.is_strained = self.strain.read(&layout.proc(), at);
         HostView {
             cpus,

@@ -2,7 +2,7 @@
 
 mod sources;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -48,6 +48,8 @@ pub struct Observer {
     listed: Arc<BTreeMap<VmId, GuestEntry>>,
     /// The pools and registered tags at the last successful reading of /etc/pve.
     datacenter: Datacenter,
+    /// See [`Self::also_read`].
+    also_read: BTreeSet<VmId>,
     /// The managed VMs of this node.
     watched: BTreeMap<VmId, VmTracker>,
     /// The managed containers of this node.
@@ -87,6 +89,7 @@ impl Observer {
             answer: None,
             listed: Arc::default(),
             datacenter: Datacenter::default(),
+            also_read: BTreeSet::new(),
             watched: BTreeMap::new(),
             containers: Workers::default(),
             container_ids: Vec::new(),
@@ -141,6 +144,11 @@ impl Observer {
         for (vm, watched) in &mut self.watched {
             watched.can_grow = can_grow(*vm);
         }
+    }
+
+    /// Reads these `guests` like managed ones while they are on this node, even if the settings do not select them.
+    pub fn also_read(&mut self, guests: impl Iterator<Item = VmId>) {
+        self.also_read = guests.collect();
     }
 
     /// The configuration of `vm`, if it is readable. It is the same allocation until the file changes.
@@ -398,7 +406,9 @@ impl Observer {
             let can_have_opted_in = config.is_none()
                 && listed.owner == self.node
                 && settings.exclusion(&candidate).is_none();
-            can_have_opted_in || settings.selection(&candidate) != Selection::No
+            can_have_opted_in
+                || config.is_some() && listed.owner == self.node && self.also_read.contains(&vm)
+                || settings.selection(&candidate) != Selection::No
         };
         self.listed
             .iter()

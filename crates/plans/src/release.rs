@@ -82,17 +82,7 @@ impl Release {
             is_retry: false,
             has_lower_target: false,
             phase: Phase::Check,
-            released: Released {
-                vmid: vm,
-                kind: GuestKind::default(),
-                commands: Vec::new(),
-                removed_tags: Vec::new(),
-                listed: false,
-                prepared: Vec::new(),
-                notes: Vec::new(),
-                undone: None,
-                attention: Vec::new(),
-            },
+            released: Released::unchanged(vm, GuestKind::default()),
             restored: None,
         }
     }
@@ -382,7 +372,8 @@ fn least_balloon(guest: &OwnedConfig, readings: &VmReadings) -> Result<Option<Mi
     let need = readings.need(&guest.config).ok();
     // The need does not matter if the configured balloon is at least as large as the present one.
     let kept = (readings.balloon()).filter(|has| guest.configured.balloon >= Some(*has));
-    let least = kept.or(need.map(|need| need + memory_margin(need)));
+    let least =
+        kept.or(need.map(|need| need + memory_margin(need, guest.configured.most_memory())));
     if readings.runs() && least.is_none() && takes_memory(&guest.config, &guest.configured) {
         let why = "the guest does not report how much memory it needs, and its configured balloon is smaller than the \
                    present one; if this lasts, stop the VM or set `balloon` yourself";

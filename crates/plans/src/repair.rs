@@ -18,7 +18,7 @@ pub(crate) fn repair_steps(inputs: &Inputs<'_, impl SharedFiles>) -> Result<Vec<
         && let Ok(readings) = inputs.vm_or_error()?
     {
         let size = guest.config.memory_given();
-        let fits = |need: Mib| need + memory_margin(need) <= size;
+        let fits = |need: Mib| need + memory_margin(need, size) <= size;
         if readings.balloon() > Some(size) && readings.need(&guest.config).is_ok_and(fits) {
             steps.push(Step::LowerBalloon(size));
         }

@@ -9,7 +9,7 @@ mod votes;
 
 pub use broadcasts::{Broadcasts, GuestStatus, NodeLoad};
 pub use ha::{HaSetup, counted_by_manager};
-pub use resources::Resources;
+pub use resources::{Resources, snippets};
 pub use votes::Votes;
 
 use vm_autoscale_host::ReadError;

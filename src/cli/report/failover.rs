@@ -53,10 +53,14 @@ pub(super) fn add(report: &mut NeedReport, layout: &Layout, node: &NodeName, of_
 /// The text after the table of guests; empty if the report has no such figures.
 pub(super) fn text(report: &NeedReport) -> String {
     let more = (report.more_guests.as_ref()).map_or_else(String::new, |more| format!("{more}\n"));
-    let overcommit = report.overcommit.iter().map(|it| match report.nodes.len() {
-        1 => format!("{}.\n", it.memory),
-        _ => format!("{}: {}.\n", it.node, it.memory),
-    });
+    let overcommit = report
+        .overcommit
+        .iter()
+        .filter(|it| it.memory.is_near())
+        .map(|it| match report.nodes.len() {
+            1 => format!("{}.\n", it.memory),
+            _ => format!("{}: {}.\n", it.node, it.memory),
+        });
     let more = overcommit.collect::<String>() + &more;
     match &report.failover {
         Some(failover) => format!("\n{}{more}{}", table(failover), remarks(failover)),

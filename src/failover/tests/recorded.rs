@@ -40,12 +40,23 @@ fn each_guest_starts_where_the_real_manager_started_it() {
             "4.0.7" => Counted::HaGuests,
             _ => Counted::AllGuests,
         });
+        // The recorded lacks have a reserve of 2 GiB on nodes of any size.
+        for size in facts
+            .nodes
+            .iter_mut()
+            .filter(|node| node.agent.is_err())
+            .filter_map(|node| node.size.as_mut())
+        {
+            let reserve = vm_autoscale_model::Settings::default()
+                .host
+                .reserve(size.memory);
+            size.for_guests = (size.for_guests + reserve).saturating_sub(Mib::gib(2));
+        }
         // The recorded lacks have the containers at their limits.
         facts.guests.iter_mut().for_each(|it| it.occupied = None);
-        let (exact, without_agents) = (
-            vm_autoscale_decide::failover::failover(&facts),
-            lab.answer(),
-        );
+        let exact = vm_autoscale_decide::failover::failover(&facts);
+        facts.counted = None;
+        let without_agents = vm_autoscale_decide::failover::failover(&facts);
         for (node, loss) in losses {
             let at = exact.nodes.iter().position(|it| it.node == node).unwrap();
             let ha = &exact.nodes[at].ha;

@@ -44,8 +44,7 @@ pub(crate) struct Adjustment {
     pub(crate) grow_reason: GrowReason,
     /// Whether the page cache of the guest was too small recently.
     pub(crate) uses_cache: bool,
-    /// See [`vm_autoscale_model::Balloon`] for both.
-    pub(crate) deflates_on_oom: bool,
+    /// See [`vm_autoscale_model::Balloon`].
     pub(crate) is_filled_at_boot: bool,
 }
 
@@ -313,7 +312,7 @@ impl Adjustment {
             grows_to: None,
             grow_reason: GrowReason::Rise,
             uses_cache: false,
-            deflates_on_oom: vm.memory.balloon.deflates_on_oom,
+
             is_filled_at_boot: vm.memory.balloon.is_filled_at_boot,
         }
     }

@@ -124,7 +124,7 @@ impl Evaluation<'_> {
         // Raise the balloon's target to what the guest has taken. Otherwise its driver would inflate the balloon again.
         let is_recent = state.balloon.rested(self.now) < FOLLOWS_DEFLATION;
         if state.balloon.has_deflated() && is_recent && method.grows_to(range.top) {
-            let reserve = Size::from(least_free(vm.kind(), usage.least));
+            let reserve = Size::from(least_free(vm, usage.least));
             answer.wanted = answer
                 .wanted
                 .max(range.top.min(method.allocation + reserve));
@@ -278,7 +278,7 @@ fn size_for_rise(
     state: &ResourceLearned,
 ) -> Size {
     let ahead = state.rise.ahead();
-    let margin = Size::from(least_free(vm.kind(), usage.least));
+    let margin = Size::from(least_free(vm, usage.least));
     // A balloon keeps pace with a slow rise, which may therefore use half of the margin.
     let usable = if state.rise.speed().0 > KEEPS_PACE {
         Size::ZERO
@@ -295,14 +295,14 @@ fn size_for_rise(
 
 /// The need plus one and a half reserves. With less, the next small rise of the need would undo a shrink.
 fn least_after_shrink(vm: &VmView, usage: &Usage) -> Size {
-    Size::from(usage.least) + Size::from(least_free(vm.kind(), usage.least)) * 0.5
+    Size::from(usage.least) + Size::from(least_free(vm, usage.least)) * 0.5
 }
 
 /// The size for a guest whose policy wants less than its need plus the reserve. A change is at least as large as the
 /// reserve; otherwise the VM would follow its need in the smallest steps of the method.
 fn size_with_reserve(vm: &VmView, usage: &Usage, method: &UsableMethod, range: &Range) -> Size {
     let (least, has) = (Size::from(usage.least), method.allocation);
-    let step = Size::from(least_free(vm.kind(), usage.least));
+    let step = Size::from(least_free(vm, usage.least));
     let shrunk = least_after_shrink(vm, usage);
     let size = if has < least && usage.under_pressure {
         // The need of a full guest is larger than the agent can measure.

@@ -71,7 +71,7 @@ pub(crate) fn capacity(node: &OtherNode, resource: Resource, limits: &HostLimits
             let free = Size::from(node.memory_available);
             let under_limit = limits.max_memory.share_of(total) - (total - free);
             under_limit
-                .min(free - Size::from(limits.reserve_memory))
+                .min(free - Size::from(limits.reserve(node.memory_total)))
                 .max(Size::ZERO)
         }
     }

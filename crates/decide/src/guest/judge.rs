@@ -13,6 +13,7 @@ use super::failover_fit::{self, LargestFit};
 use super::learn::Findings;
 use super::measure::{self, WITHOUT_CPU_METHOD};
 use super::methods::{Methods, UsableMethod};
+use super::opted_out::{configured_position, is_below};
 use super::proposal::Proposal;
 use super::range::Range;
 use super::{Evaluation, live, watchdog};
@@ -152,11 +153,13 @@ impl Evaluation<'_> {
             methods.method_towards(answer.wanted.max(min).max(from_spare.unwrap_or_default()));
         proposal.verdict.method = Some(method.method);
         proposal.verdict.wanted = Some(method.amount(answer.wanted.max(least)));
-        if resource == Resource::Memory && method.grows_to(method.configured_size(vm)) {
+        if method.grows_to(method.configured_size(vm)) {
             proposal.owed = method.configured_size(vm) - method.allocation;
+        }
+        if resource == Resource::Memory && proposal.owed > Size::ZERO {
             let need = answer.need.to_mib();
-            let least = (need + gates::memory_margin(need)).max(watchdog::least_size(vm, need));
-            let calm = Size::from(least + gates::memory_margin(need)).max(answer.for_rise);
+            let least = (need + gates::margin(vm, need)).max(watchdog::least_size(vm, need));
+            let calm = Size::from(least + gates::margin(vm, need)).max(answer.for_rise);
             proposal.needed =
                 (method.valid_sizes.stop_at_least(calm) - method.allocation).max(Size::ZERO);
         }
@@ -592,7 +595,7 @@ impl Evaluation<'_> {
     pub(super) fn memory_floor(&self, vm: &VmView) -> Result<Mib, Reason> {
         let need = gates::fresh_value(&vm.memory.need, self.now, self.oldest);
         let need = need.map_err(|why| Reason::Unmeasured { why })?;
-        Ok(gates::memory_floor(&need)?.max(watchdog::least_size(vm, need.need)))
+        Ok(gates::memory_floor(vm, &need)?.max(watchdog::least_size(vm, need.need)))
     }
 
     /// The end of the time in which the VM is only observed and does not shrink; `None` if it has ended. The time
@@ -614,19 +617,7 @@ impl Evaluation<'_> {
 
 /// The allocation of a method, if its position is at least a step below the size that the VM would have without the agent.
 fn reduced_size(vm: &VmView, state: &MethodState) -> Option<Size> {
-    let own = &vm.configured_options;
-    let original = match state.method.resource() {
-        Resource::Cpu => {
-            let limit = own.cpulimit.map_or(Size::INFINITE, Size::from);
-            state
-                .method
-                .configured_limit(own)
-                .min(limit)
-                .min(state.ceiling.into())
-        }
-        Resource::Memory => own.most_memory().into(),
-    };
-    let is_reduced = Size::from(state.position.get()?) + state.stops.finest_step() <= original;
+    let is_reduced = is_below(state, configured_position(vm, state));
     is_reduced.then_some(state.allocation.get()?.into())
 }
 

@@ -109,6 +109,11 @@ impl Evaluation<'_> {
             Some(previous) => Methods::with_previous(previous, methods.ok()),
             None => methods?,
         };
+        let methods = if self.has_opted_out {
+            methods.without_shrinks()
+        } else {
+            methods
+        };
         Ok(methods.within_total_memory(|method| self.limits(vm, method).memory_max))
     }
 
@@ -178,7 +183,7 @@ impl Evaluation<'_> {
     ) -> Option<(Size, Moment)> {
         let advance = state.advance?;
         let peak = advance.peak.to_mib();
-        let free = Size::from(gates::least_free(vm.kind(), peak));
+        let free = Size::from(gates::least_free(vm, peak));
         let size = policy::memory_for_peak(self.vm_settings(), peak).map(|size| {
             let resting_size = self
                 .resting_size(vm, method, Size::INFINITE)
@@ -191,8 +196,8 @@ impl Evaluation<'_> {
         let size = size.filter(|size| method.shrinks_to(method.stop_for(*size)));
         state
             .advance
-            .take_if(|_| size.is_none() && advance.ends() <= self.now);
-        Some((size?, advance.ends()))
+            .take_if(|_| size.is_none() && advance.ends(vm.kind()) <= self.now);
+        Some((size?, advance.ends(vm.kind())))
     }
 
     /// Gives the measurements to the policy of the VM. Returns its answer, [`Measurement::peak_size`], and the next question
@@ -209,6 +214,7 @@ impl Evaluation<'_> {
         let resource = method.method.resource();
         let observation = Observation {
             kind: vm.kind(),
+            configured_memory: vm.configured_options.most_memory(),
             now: self.now,
             second_of_week: self.second_of_week,
             longest_gap: self.longest_gap,

@@ -129,7 +129,10 @@ fn check_migration(vm: &VmView) -> Result<(), Reason> {
 
 /// Whether the guest is under memory pressure, or its need is about to reach its margin.
 pub(crate) fn is_running_out(vm: &VmView, method: &UsableMethod, state: &ResourceLearned) -> bool {
-    vm.memory.need.value().is_some_and(gates::is_under_pressure)
+    vm.memory
+        .need
+        .value()
+        .is_some_and(|need| gates::is_under_pressure(vm, need))
         || needs_more(vm, method, method.position - state.rise.ahead(), 1.0)
 }
 
@@ -142,7 +145,7 @@ pub(crate) fn needs_more(
 ) -> bool {
     let need = vm.memory.need.value().filter(|need| !need.includes_cache);
     need.is_some_and(|need| {
-        let margin = Size::from(gates::least_free(vm.kind(), need.need));
+        let margin = Size::from(gates::least_free(vm, need.need));
         method.position_for(Size::from(need.need) + margin * fraction) > position
     })
 }

@@ -7,6 +7,8 @@ use vm_autoscale_model::{
     Size, VmView,
 };
 
+use vm_autoscale_model::report::is_full;
+
 use super::methods::UsableMethod;
 use crate::gates;
 use crate::learned::ResourceLearned;
@@ -78,7 +80,7 @@ pub(super) fn measure(
             Ok(Usage {
                 samples: vec![sample],
                 read,
-                under_pressure: gates::is_under_pressure(&need) && was_full,
+                under_pressure: gates::is_under_pressure(vm, &need) && was_full,
                 was_full,
                 waiting: None,
                 more_can_wait: false,
@@ -86,7 +88,7 @@ pub(super) fn measure(
                 spike: vm.memory.spike,
                 // A kill at the lowered limit is a shortage of this tick only.
                 killed: vm.memory.killed.map(|_| need.out_of_memory && !by_shrink),
-                least: believed + gates::least_free(vm.kind(), believed),
+                least: believed + gates::least_free(vm, believed),
                 reported_need: (believed < reported_need).then_some(reported_need),
             })
         }
@@ -143,7 +145,7 @@ pub(super) fn unconfirmed_need(vm: &VmView, method: &UsableMethod) -> Option<Rea
     let need = vm.memory.need.value();
     let need =
         need.filter(|need| method.method.resource() == Resource::Memory && need.need > most)?;
-    let wanted = need.need + gates::memory_margin(need.need);
+    let wanted = need.need + gates::margin(vm, need.need);
     (Size::from(wanted) > method.allocation).then_some(Reason::UnconfirmedNeed {
         reports: Amount::Memory(need.need),
         seen: Amount::Memory(seen),
@@ -183,7 +185,12 @@ const UNMEASURED_NEED_FACTOR: f64 = 1.25;
 pub(super) fn ends_shortage(vm: &VmView, usage: &Usage, method: Method, has: Size) -> Option<Size> {
     let need = current_usage(vm, method) + Size::from(usage.waiting.unwrap_or_default());
     let uses_all = method.resource() == Resource::Cpu && need >= has * NEARLY_FULL;
-    (usage.under_pressure || uses_all).then(|| {
+    // A guest that only lacks a part of its margin grows at once, but has no shortage.
+    let lacks_only_margin = method.resource() == Resource::Memory
+        && vm.memory.need.value().is_some_and(|memory| {
+            !memory.pressure && !memory.out_of_memory && !is_full(Resource::Memory, need.0, has.0)
+        });
+    (usage.under_pressure && !lacks_only_margin || uses_all).then(|| {
         need.max(usage.least.into())
             .max(has * UNMEASURED_NEED_FACTOR)
     })

@@ -144,6 +144,12 @@ impl Methods {
         Self { first, beyond }
     }
 
+    /// The same methods, for a guest that may only grow.
+    pub(crate) fn without_shrinks(mut self) -> Self {
+        self.first.no_shrink = Some(MethodObstacle::PreviousMethod.into());
+        self
+    }
+
     /// The method that moves first. Its allocation and steps apply to the resource.
     pub(crate) fn first(&self) -> &UsableMethod {
         &self.first

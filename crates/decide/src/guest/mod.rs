@@ -8,10 +8,12 @@ mod answer;
 pub(crate) mod failover_fit;
 mod judge;
 pub(crate) mod learn;
+pub(crate) mod least_size;
 pub(crate) mod live;
 mod measure;
 pub(crate) mod methods;
 mod offline_vcpus;
+mod opted_out;
 mod outlook;
 mod page_cache;
 pub(crate) mod proposal;
@@ -23,12 +25,13 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use vm_autoscale_model::{
-    CurrentSettings, Hold, HostLimits, Limits, Mode, Moment, OpenWindow, Reason, Resource,
+    CurrentSettings, Hold, HostLimits, Limits, Method, Mode, Moment, OpenWindow, Reason, Resource,
     ResourceSettings, Selection, Settings, Size, Snapshot, VmSettings, VmView, Zone,
 };
 
 use crate::gates;
 use crate::learned::Learned;
+use least_size::least_size;
 use methods::UsableMethod;
 use proposal::Proposal;
 use range::as_configured;
@@ -49,7 +52,8 @@ pub(crate) struct NodePressure {
     pub(crate) pvestatd_share: Option<Size>,
 }
 
-/// Makes one proposal for every selected VM and resource, without regard to the other VMs.
+/// Makes one proposal for every selected VM and resource, without regard to the other VMs. A guest that is not selected gets one for
+/// each resource that has yet to return to it.
 pub(crate) fn proposals(
     snapshot: &Snapshot,
     learned: &mut Learned,
@@ -59,67 +63,53 @@ pub(crate) fn proposals(
 ) -> Vec<Proposal> {
     let mut proposals = Vec::with_capacity(snapshot.vms.len() * Resource::ALL.len());
     for vm in snapshot.vms.values() {
-        let held =
-            |reason: Reason| Resource::ALL.map(|r| Proposal::without_change(vm, r, reason.clone()));
-        match settings.selection(&vm.candidate()) {
-            Selection::No => {
-                // The tags of the VM are unknown, so it can have opted in.
-                let why = vm.unreadable.clone();
-                proposals.extend(
-                    why.into_iter()
-                        .flat_map(|why| held(Reason::Unreadable { why })),
-                );
-            }
-            Selection::Unusable(why) => proposals.extend(held(Reason::BadSettings { why })),
-            Selection::Managed(own) => {
-                let users = snapshot.limits.get(&vm.id);
-                let admins =
-                    own.with_admin_limits(users.map(|users| users.admin).unwrap_or_default());
-                let shrinks_always =
-                    Resource::ALL.map(|r| admins.shrinks_always(r, &settings.ledger));
-                let own = users.map_or(Cow::Borrowed(own), |users| own.with_limits(users));
-                let own = own.for_guest(&vm.configured_options);
-                let evaluation = Evaluation {
-                    snapshot,
-                    own: &own,
-                    zone: &settings.zone,
-                    current: own.scheduled_at(now, &settings.zone),
-                    widest: Limits::widest(&own, &vm.configured_options),
-                    now,
-                    second_of_week: settings.zone.second_of_week(now),
-                    oldest: gates::oldest_reading(settings),
-                    longest_gap: gates::longest_gap(settings),
-                    host: &settings.host,
-                    node,
-                    shrinks_always,
-                };
-                for resource in Resource::ALL {
-                    let findings = evaluation.learn(vm, resource, learned);
-                    let mut proposal = evaluation.judge(vm, resource, findings, learned);
-                    if resource == Resource::Cpu {
-                        evaluation.allow_for_offline_vcpus(vm, &mut proposal, learned);
-                    }
-                    proposal.priority = evaluation.vm_settings().priority;
-                    proposal.is_automatic = evaluation.vm_settings().mode == Mode::Auto;
-                    if resource == Resource::Memory && vm.owner == snapshot.node {
-                        let balloon = &learned.state(vm.id, resource).balloon;
-                        proposal.reclaimed =
-                            live::reclaimed(vm, balloon, evaluation.widest.memory_max, now);
-                        proposal.deflatable = live::deflatable(vm, balloon, now);
-                    }
-                    if let (Some(Hold::Release { why }), None) = (&vm.hold, &proposal.target)
-                        && proposal.verdict.method.is_some()
-                    {
-                        proposal.verdict.reason = Reason::Releasing { why: why.clone() };
-                        proposal.adjustment = None;
-                    }
-                    proposal.verdict.windows = evaluation.open_windows();
-                    proposal.verdict.misses_own_size =
-                        evaluation.misses_own_size(vm, &proposal.verdict);
-                    proposal.verdict.allow = own.allow;
-                    proposals.push(proposal);
+        let selection = settings.selection(&vm.candidate());
+        let selected = match selection {
+            Selection::Managed(own) => Some(own),
+            Selection::No | Selection::Unusable(_) => None,
+        };
+        let users = snapshot.limits.get(&vm.id);
+        let shrinks_always = selected.map_or([false; 2], |own| {
+            let admins = own.with_admin_limits(users.map(|users| users.admin).unwrap_or_default());
+            Resource::ALL.map(|r| admins.shrinks_always(r, &settings.ledger))
+        });
+        let own =
+            selected.map(|own| users.map_or(Cow::Borrowed(own), |users| own.with_limits(users)));
+        let own = own
+            .as_ref()
+            .map(|own| own.for_guest(&vm.configured_options));
+        let managed = own.as_ref().map(|own| Evaluation {
+            shrinks_always,
+            ..Evaluation::new(vm, own, snapshot, settings, node, now)
+        });
+        let current = managed.as_ref().map(Evaluation::vm_settings);
+
+        for resource in Resource::ALL {
+            let for_return =
+                opted_out::settings_for_return(vm, resource, current, snapshot, learned);
+            let held = |reason| Proposal::without_change(vm, resource, reason);
+            let proposal = match (&for_return, &managed, &selection) {
+                (Some(for_return), ..) => {
+                    let evaluation = Evaluation {
+                        has_opted_out: true,
+                        ..Evaluation::new(vm, for_return, snapshot, settings, node, now)
+                    };
+                    Some(evaluation.propose(vm, resource, learned))
                 }
-            }
+                (_, Some(managed), _) => Some(managed.propose(vm, resource, learned)),
+                (.., Selection::Unusable(why)) => {
+                    Some(held(Reason::BadSettings { why: why.clone() }))
+                }
+                // The tags of an unreadable VM are unknown, so it can have opted in.
+                _ => vm
+                    .unreadable
+                    .clone()
+                    .map(|why| held(Reason::Unreadable { why })),
+            };
+            proposals.extend(proposal.map(|proposal| Proposal {
+                is_selected: selection != Selection::No || vm.unreadable.is_some(),
+                ..proposal
+            }));
         }
     }
     proposals
@@ -146,9 +136,66 @@ struct Evaluation<'a> {
     node: NodePressure,
     /// [`VmSettings::shrinks_always`] for CPU and for memory.
     shrinks_always: [bool; 2],
+    /// Whether the guest only gets back what the agent has taken: see [`opted_out`].
+    has_opted_out: bool,
 }
 
-impl Evaluation<'_> {
+impl<'a> Evaluation<'a> {
+    fn new(
+        vm: &VmView,
+        own: &'a VmSettings,
+        snapshot: &'a Snapshot,
+        settings: &'a Settings,
+        node: NodePressure,
+        now: Moment,
+    ) -> Self {
+        Self {
+            snapshot,
+            own,
+            zone: &settings.zone,
+            current: own.scheduled_at(now, &settings.zone),
+            widest: Limits::widest(own, &vm.configured_options),
+            now,
+            second_of_week: settings.zone.second_of_week(now),
+            oldest: gates::oldest_reading(settings),
+            longest_gap: gates::longest_gap(settings),
+            host: &settings.host,
+            node,
+            shrinks_always: [false; 2],
+            has_opted_out: false,
+        }
+    }
+
+    fn propose(&self, vm: &VmView, resource: Resource, learned: &mut Learned) -> Proposal {
+        let findings = self.learn(vm, resource, learned);
+        let mut proposal = self.judge(vm, resource, findings, learned);
+        if resource == Resource::Cpu {
+            self.allow_for_offline_vcpus(vm, &mut proposal, learned);
+        }
+        proposal.priority = self.vm_settings().priority;
+        proposal.is_automatic = self.vm_settings().mode == Mode::Auto;
+        proposal.has_opted_out = self.has_opted_out;
+        if resource == Resource::Memory && vm.owner == self.snapshot.node {
+            let balloon = &learned.state(vm.id, resource).balloon;
+            proposal.reclaimed = live::reclaimed(vm, balloon, self.widest.memory_max, self.now);
+            proposal.deflatable = live::deflatable(vm, balloon, self.now);
+            if proposal.verdict.method == Some(Method::Balloon) && !self.has_opted_out {
+                let need = measure::current_usage(vm, Method::Balloon).to_mib();
+                proposal.least_size = least_size(self.own, &vm.configured_options, need);
+            }
+        }
+        if let (Some(Hold::Release { why }), None) = (&vm.hold, &proposal.target)
+            && proposal.verdict.method.is_some()
+        {
+            proposal.verdict.reason = Reason::Releasing { why: why.clone() };
+            proposal.adjustment = None;
+        }
+        proposal.verdict.windows = self.open_windows();
+        proposal.verdict.misses_own_size = self.misses_own_size(vm, &proposal.verdict);
+        proposal.verdict.allow = self.own.allow;
+        proposal
+    }
+
     fn vm_settings(&self) -> &VmSettings {
         &self.current.settings
     }

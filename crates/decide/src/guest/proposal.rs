@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use vm_autoscale_model::{
-    Allow, Amount, Change, Cores, GrowthLimit, GuestKind, Method, Moment, ProgramQuestion, Reading,
-    Reason, Resource, Size, Verdict, VmId, VmView,
+    Allow, Amount, Change, Cores, GrowthLimit, GuestKind, Method, Mib, Moment, ProgramQuestion,
+    Reading, Reason, Resource, Size, Verdict, VmId, VmView,
 };
 
 use super::adjustment::Adjustment;
@@ -24,6 +24,12 @@ pub(crate) struct Proposal {
     pub(crate) priority: u32,
     /// Whether the mode lets the agent change the guest.
     pub(crate) is_automatic: bool,
+    /// Whether the guest only gets back what the agent has taken.
+    pub(crate) has_opted_out: bool,
+    /// Whether the guest is managed. The plan has no verdict for any other.
+    pub(crate) is_selected: bool,
+    /// The [`super::least_size`] of a VM for its present need. `None` if it gives no memory.
+    pub(crate) least_size: Option<Mib>,
     /// Whether the VM lacks the resource, or is below its minimum.
     pub(crate) urgent: bool,
     /// Whether the VM uses its whole allocation, or the guest shows a shortage or has little free memory.
@@ -38,7 +44,7 @@ pub(crate) struct Proposal {
     pub(crate) refused: Option<Request>,
     /// The scale-up that needs no capacity of the node: free huge pages, which other processes cannot use.
     pub(crate) own_capacity: Size,
-    /// The memory that the guest lacks of its configured size. Zero for CPU.
+    /// What the guest lacks of its configured size.
     pub(crate) owed: Size,
     /// The memory that the guest lacks of its present need plus two margins. Zero for CPU.
     pub(crate) needed: Size,
@@ -113,6 +119,9 @@ impl Proposal {
             kind: vm.kind(),
             priority: 0,
             is_automatic: false,
+            has_opted_out: false,
+            is_selected: true,
+            least_size: None,
             urgent: false,
             starved: false,
             last_change: None,

@@ -11,7 +11,7 @@ pub(crate) enum Demand {
     Headroom,
     /// Memory up to the configured size for a hint, a daily peak or the minimum.
     Announced,
-    /// Memory above the configured size, and all CPU.
+    /// Memory or CPU above the configured size. CPU up to that size needs no grant.
     Extra,
 }
 

@@ -4,8 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::tuning::{SMALL_STEP, UNUSED_AFTER, UNUSED_EXPIRES};
-use vm_autoscale_model::{ChangeResult, Moment, Reason, Size};
+use crate::tuning::{SMALL_STEP, UNUSED_AFTER, UNUSED_EXPIRES, UNUSED_IN_CONTAINER_AFTER};
+use vm_autoscale_model::{ChangeResult, GuestKind, Moment, Reason, Size};
 
 /// The scale-ups of one rise.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -57,7 +57,10 @@ impl Advance {
     }
 
     /// The time at which the rise counts as ended, unless it goes on.
-    pub(crate) fn ends(self) -> Moment {
-        self.at + UNUSED_AFTER
+    pub(crate) fn ends(self, kind: GuestKind) -> Moment {
+        match kind {
+            GuestKind::Qemu => self.at + UNUSED_AFTER,
+            GuestKind::Lxc => self.at + UNUSED_IN_CONTAINER_AFTER,
+        }
     }
 }

@@ -9,7 +9,8 @@ use super::Rise;
 use crate::gates::memory_margin;
 use crate::policy::{FULL, SHORTAGE_FACTOR};
 use crate::tuning::{
-    CONFIRMED_WITHIN, DROP_OF_KILL, GROWTH_WAITS, KEEPS_PACE, NEARLY_FULL, UNSEEN_RISE,
+    CONFIRMED_WITHIN, DROP_OF_KILL, GROWTH_WAITS, KEEPS_PACE, NEARLY_FULL, SMALL_STEP,
+    STEADY_PEAK_COUNTS, UNSEEN_RISE,
 };
 use crate::usage::Usage;
 use vm_autoscale_model::{Moment, Size};
@@ -28,6 +29,9 @@ pub(crate) struct Kills {
     /// The need below which the next reading shows a kill, while a fast rise is about to fill the guest.
     #[serde(skip)]
     killed_below: Option<Size>,
+    /// The highest need that the guest has recently held from one reading to the next, with its time.
+    #[serde(skip)]
+    steady_peak: Option<(Size, Moment)>,
 }
 
 impl Kills {
@@ -50,6 +54,7 @@ impl Kills {
         allocation: Size,
         max: Size,
     ) -> bool {
+        self.record_steady_peak(usage, rise, now);
         let dropped = self.dropped_from_full(usage, allocation)
             | self.dropped_from_rise(usage, rise, allocation);
         if usage.killed == Some(true) {
@@ -86,6 +91,16 @@ impl Kills {
         self.growth.map(|(_, size)| size)
     }
 
+    fn record_steady_peak(&mut self, usage: &Usage, rise: &Rise, now: Moment) {
+        let need = usage.samples.last().map_or(Size::ZERO, |last| last.value);
+        self.steady_peak
+            .take_if(|(_, at)| *at > now || now.since(*at) > STEADY_PEAK_COUNTS);
+        if rise.speed() < SMALL_STEP.into() && self.steady_peak.is_none_or(|(peak, _)| need >= peak)
+        {
+            self.steady_peak = Some((need, now));
+        }
+    }
+
     /// Whether usage dropped after a rise that would have filled the guest before the next reading.
     fn dropped_from_rise(&mut self, usage: &Usage, rise: &Rise, allocation: Size) -> bool {
         let need = usage.samples.last().map_or(Size::ZERO, |last| last.value);
@@ -106,13 +121,18 @@ impl Kills {
             return false;
         };
         // A large guest can have gibibytes free at nine tenths of its memory.
-        let reserve = Size::from(memory_margin(held.to_mib()));
+        let reserve = Size::from(memory_margin(held.to_mib(), held.to_mib()));
         let dropped_from = |peak: Size, free: Size| {
             peak >= (held * NEARLY_FULL).max(held - free)
                 && need <= peak.min(held) - held * DROP_OF_KILL
         };
         // The node does not see memory that the guest's kernel reserves without writing to it.
         let spike = Size::from(usage.spike.unwrap_or_default());
-        held == allocation && (dropped_from(before, reserve) || dropped_from(spike, reserve * 2.0))
+        // A peak that the guest has held was a job that fitted, and has ended. The node's figure includes QEMU's own memory.
+        let was_held = self
+            .steady_peak
+            .is_some_and(|(peak, _)| spike <= peak + reserve);
+        held == allocation
+            && (dropped_from(before, reserve) || !was_held && dropped_from(spike, reserve * 2.0))
     }
 }

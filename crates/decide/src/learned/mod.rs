@@ -292,6 +292,20 @@ impl Learned {
         self.vms.keys().copied()
     }
 
+    /// The guests that the agent can have left below their configured size. A snapshot must have those of this node also after they
+    /// have opted out.
+    pub fn possibly_reduced(&self) -> impl Iterator<Item = VmId> {
+        let is_open = |vm: &VmLearned| {
+            [&vm.cpu, &vm.memory]
+                .iter()
+                .any(|it| it.was_automatic != Some(false))
+        };
+        self.vms
+            .iter()
+            .filter(move |(_, vm)| is_open(vm))
+            .map(|(id, _)| *id)
+    }
+
     /// Restores the cooldowns and failures of `vm` from `later`, which was stored after the rest. The policies keep
     /// their state, unless it is that of another guest.
     pub fn resume(&mut self, vm: VmId, mut later: VmLearned) {

@@ -63,6 +63,10 @@ pub(crate) struct ResourceLearned {
     /// The target of the balloon or of the memory limit. Empty for CPU.
     #[serde(default, skip_serializing_if = "BalloonState::is_empty")]
     pub(crate) balloon: BalloonState,
+    /// Whether the agent has sized the resource by itself, and can have left it below its configured size. `None` in the state of 0.4.0
+    /// and earlier, and for a VM that has migrated in without one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) was_automatic: Option<bool>,
     /// The rise of the need for memory.
     #[serde(skip)]
     pub(crate) rise: Rise,

@@ -1,4 +1,6 @@
 //! Grants CPU scale-ups within the limits of the node, and reclaims idle vCPUs when `cpu_overcommit` is reached.
+//!
+//! The limits guard only growth above the configured size. Up to that size, the kernel shares the CPUs as it would without the agent.
 
 use std::cmp::Reverse;
 
@@ -26,13 +28,20 @@ struct CpuCapacity {
 
 /// Grants the `proposals` for CPU. If some are refused, reclaims idle vCPUs for them; otherwise returns spare vCPUs.
 pub(crate) fn apply(proposals: &mut [&mut Proposal], snapshot: &Snapshot, limits: &HostLimits) {
-    let mut cpu = match CpuCapacity::new(snapshot, limits) {
-        Ok(cpu) => cpu,
-        Err(why) => return proposal::refuse_all(proposals, &Reason::Unmeasured { why }),
-    };
-    for priority in proposal::growing_priorities(proposals) {
-        proposal::serve(proposals, Demand::Extra, priority, |all| cpu.share(all));
+    let mut cpu = CpuCapacity::new(snapshot, limits);
+    if let Ok(cpu) = &mut cpu {
+        let returned = proposals
+            .iter()
+            .map(|p| p.allocation_delta().clamp(Size::ZERO, p.owed));
+        cpu.capacity.left -= returned.sum();
     }
+    for priority in proposal::growing_priorities(proposals) {
+        proposal::serve(proposals, Demand::Extra, priority, |all| match &mut cpu {
+            Ok(cpu) => cpu.share(all),
+            Err(why) => vec![Err(Reason::Unmeasured { why: why.clone() }); all.len()],
+        });
+    }
+    let Ok(cpu) = cpu else { return };
     if proposals.iter().any(|p| p.refused.is_some()) {
         cpu.reclaim(proposals);
     } else {

@@ -28,11 +28,7 @@ pub(crate) fn memory_capacity(
         (adjustment.current - adjustment.in_use.max(adjustment.least)).max(Size::ZERO)
     });
     let reclaimable = memory.being_freed + idle.sum();
-    let mut lacks =
-        refused_below_configured_size(proposals) - memory.free_after_shrinks() + memory.being_freed;
-    if memory.requested > Size::ZERO {
-        lacks = lacks.max(-memory.spare()) + memory.of_windows;
-    }
+    let lacks = shortage(proposals, memory, snapshot);
     let mib = |size: Size| size.max(Size::ZERO).to_mib();
     let overcommit = overcommit(proposals, memory, snapshot);
     MemoryCapacity {
@@ -46,6 +42,21 @@ pub(crate) fn memory_capacity(
     }
 }
 
+/// The memory that the node lacks for its reserve, for the configured sizes that guests need, and for `make-room`. Negative if some is
+/// left.
+fn shortage(proposals: &[&mut Proposal], memory: &NodeMemory, snapshot: &Snapshot) -> Size {
+    let lacks =
+        refused_below_configured_size(proposals) - memory.free_after_shrinks() + memory.being_freed;
+    if memory.requested > Size::ZERO {
+        lacks.max(-memory.spare()) + memory.of_windows
+    } else if lacks > Size::ZERO {
+        // The available memory ends at zero. The rest of the shortage is in swap.
+        lacks + snapshot.host.demand.swapped.into()
+    } else {
+        lacks
+    }
+}
+
 /// `None` unless the node has refused memory to a guest, or runs managed guests and its buffer is gone.
 pub(crate) fn full_node(
     proposals: &[&mut Proposal],
@@ -55,22 +66,23 @@ pub(crate) fn full_node(
 ) -> Option<FullNode> {
     running(snapshot).next()?;
     let refused = refused_below_configured_size(proposals);
-    let mut lacks = Size::ZERO;
+    // The memory that would end the problem.
+    let mut wanted = Size::ZERO;
     if refused > Size::ZERO || memory.is_buffer_gone() {
-        // The available memory ends at zero. The rest of the shortage is in swap.
-        let swapped = Size::from(snapshot.host.demand.swapped);
-        lacks = refused + (memory.buffer - memory.free_after_shrinks()).max(Size::ZERO) + swapped;
+        wanted = refused + (memory.buffer - memory.free_after_shrinks()).max(Size::ZERO);
     }
     let extras = (proposals.iter()).filter_map(|p| Some((p.priority, p.refused?)));
     let extras = extras.filter(|(_, request)| request.demand == Demand::Extra);
     let extras = extras.map(|(priority, request)| (priority, request.extra));
     if let Some((priority, extra)) = extras.reduce(|a, b| (a.0.min(b.0), a.1 + b.1)) {
         let (left, _) = capacity_for(Demand::Extra, priority, proposals, memory);
-        lacks = lacks.max(extra + Capacity::new(Resource::Memory, memory.total).hysteresis - left);
+        wanted =
+            wanted.max(extra + Capacity::new(Resource::Memory, memory.total).hysteresis - left);
     }
-    (lacks > Size::ZERO).then(|| FullNode {
-        lacks: lacks.to_mib(),
-        migration: migration(lacks, snapshot, limits),
+    let lacks = shortage(proposals, memory, snapshot);
+    (wanted > Size::ZERO).then(|| FullNode {
+        lacks: if lacks > Size::ZERO { lacks } else { wanted }.to_mib(),
+        migration: migration(wanted.max(lacks), snapshot, limits),
     })
 }
 

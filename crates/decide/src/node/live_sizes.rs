@@ -181,7 +181,9 @@ impl Guest<'_> {
         let rests_at_configured = proposal
             .resting_size
             .is_some_and(|size| size + method.grain() > self.configured);
-        if is_within && rests_at_configured && has_own_ceiling {
+        // With `shares: 0`, the configured `balloon` of an auto-ballooned VM is a size from which only the agent would raise it.
+        let would_boot_small = proposal.has_opted_out && options.auto_ballooning().can_lower();
+        if is_within && rests_at_configured && has_own_ceiling && !would_boot_small {
             let is_pending =
                 |option: &String| ["memory", "balloon", "shares"].contains(&option.as_str());
             let is_restored = memory.balloon.configured == options.balloon;

@@ -95,8 +95,7 @@ struct Managed {
     below_configured: Size,
     /// The same for the `balloon` in their files, which VMs get at any power cycle.
     below_file: Size,
-    /// The largest balloon that its guest can deflate.
-    deflatable: Size,
+
     /// The memory above their targets that starting VMs touch before their balloons arrive.
     overshoot: Size,
     /// The configured sizes of the VMs, and the memory with which each counts.
@@ -135,7 +134,6 @@ impl Managed {
         let occupied = Size::from(resident.unwrap_or_default());
         let untouched = (current.max(target) - occupied).max(Size::ZERO);
         let configured = Size::from(vm.configured_options.most_memory());
-        let reclaimed = (configured - target).max(Size::ZERO);
 
         self.occupied += occupied;
         self.above_configured += (target - configured).clamp(Size::ZERO, untouched);
@@ -154,9 +152,7 @@ impl Managed {
         self.below_configured += configured - target;
         let in_file = memory.balloon.configured.unwrap_or_default();
         self.below_file += (Size::from(in_file) - occupied - untouched).max(Size::ZERO);
-        if memory.balloon.deflates_on_oom {
-            self.deflatable = self.deflatable.max(reclaimed);
-        }
+
         if target < current {
             self.shrinking.insert(vm.id, target.to_mib());
         }
@@ -191,7 +187,10 @@ impl NodeMemory {
             Reading::Known { value, at, .. } => (Size::from(*value), *at),
             Reading::Unknown(why) => return Err(Missing::NodeMemory(why.clone())),
         };
-        let (total, reserve) = (Size::from(host.memory_total), limits.reserve_memory.into());
+        let (total, reserve) = (
+            Size::from(host.memory_total),
+            limits.reserve(host.memory_total).into(),
+        );
         let (managed, others) = (Managed::of(snapshot, learned, now), unselected(host));
         let of_others = Size::from(others.as_ref().map_or(Mib::ZERO, |others| others.untouched));
         let mut sizes = managed.sizes;
@@ -253,7 +252,7 @@ impl NodeMemory {
         });
         let for_arc = arc.min(usual_buffer);
 
-        let full_buffer = usual_buffer + usual_buffer.min(managed.deflatable) + for_arc;
+        let full_buffer = usual_buffer + for_arc;
         let lacks = below_configured + managed.overshoot - free - tolerated - managed.being_freed;
         // One long shrink is too slow for starting VMs, so more balloons must move at once.
         let in_time = reported - reserve + managed.being_freed - managed.freed_late;

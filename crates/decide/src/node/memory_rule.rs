@@ -25,7 +25,6 @@ use super::memory::NodeMemory;
 use crate::guest::adjustment::{GrowReason, worthwhile};
 use crate::guest::proposal::{self, Proposal};
 use crate::guest::request::Demand;
-use crate::tuning::DEEP_BELOW;
 
 /// The uses of memory, in the order in which they are served. The present need of each guest comes before all of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,8 +49,7 @@ enum Rank {
 enum Purpose {
     /// The configured size of a guest whose page cache was too small.
     Cache,
-    /// See [`DEEP_BELOW`].
-    FastRise,
+
     Configured,
     /// Memory in use above the configured size. Reclaiming it can cause an OOM kill, but without the agent the guest
     /// would never have had it.
@@ -131,32 +129,23 @@ fn divide(guests: &mut [GuestTarget<'_>], free: Size, kept_free: &[(Rank, Size)]
 }
 
 /// The size that `guest` keeps in any case, and the further memory that it asks for with each rank.
-fn parts(guest: &GuestTarget<'_>) -> (Size, [(Rank, Size); 5]) {
+fn parts(guest: &GuestTarget<'_>) -> (Size, [(Rank, Size); 4]) {
     let adjustment = &guest.adjustment;
     let rank = |purpose| Rank::Priority(Reverse(guest.proposal.priority), purpose);
     let configured = adjustment
         .pvestatd_size
         .unwrap_or(Size::INFINITE)
         .min(adjustment.configured);
-    let preferred = if adjustment.is_filled_at_boot {
-        (Rank::Windows, configured)
+    let rank_of_configured = if adjustment.is_filled_at_boot {
+        Rank::Windows
     } else if adjustment.uses_cache {
-        (rank(Purpose::Cache), configured)
-    } else if adjustment.deflates_on_oom {
-        (rank(Purpose::FastRise), Size::ZERO)
+        rank(Purpose::Cache)
     } else {
-        (
-            rank(Purpose::FastRise),
-            adjustment
-                .method
-                .valid_sizes
-                .stop_at_least(configured * DEEP_BELOW),
-        )
+        rank(Purpose::Configured)
     };
     let sizes = [
         (Rank::Peak, adjustment.peak_size.min(adjustment.configured)),
-        preferred,
-        (rank(Purpose::Configured), configured),
+        (rank_of_configured, configured),
         (rank(Purpose::AboveConfigured), adjustment.in_use),
         (Rank::Idle(Reverse(guest.proposal.priority)), Size::INFINITE),
     ];

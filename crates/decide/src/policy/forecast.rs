@@ -233,7 +233,7 @@ impl Forecast {
 fn grows_at(observation: &Observation<'_>, size: Size) -> Size {
     match observation.resource {
         Resource::Cpu => size * FULL,
-        Resource::Memory => growth_threshold(observation.kind, size),
+        Resource::Memory => growth_threshold(observation, size),
     }
 }
 

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::gates::{least_free, memory_margin};
-use vm_autoscale_model::{GuestKind, Mib, Moment, Reason, Size};
+use crate::gates::{least_free_of, memory_margin};
+use vm_autoscale_model::{Mib, Moment, Reason, Size};
 
 use super::window::{Demand, PeakWindow, Rule};
 use super::{FULL, Observation, SHORTAGE_FACTOR, Want, clamp_size, with_headroom};
@@ -52,7 +52,13 @@ impl MemoryRule {
         let allocation = observation.allocation;
         let last = observation.usage.last().map(|sample| sample.value);
         let need = clamp_size(last.unwrap_or_default(), observation.max);
-        let free = |need: Size| Size::from(least_free(observation.kind, need.to_mib()));
+        let free = |need: Size| {
+            Size::from(least_free_of(
+                observation.kind,
+                observation.configured_memory,
+                need.to_mib(),
+            ))
+        };
         let rule = Rule {
             window: WINDOW,
             per_reversal: PER_REVERSAL,
@@ -90,10 +96,7 @@ impl MemoryRule {
             grow,
             is_full,
             waited: None,
-            grows: (
-                growth_threshold(observation.kind, allocation),
-                Duration::ZERO,
-            ),
+            grows: (growth_threshold(observation, allocation), Duration::ZERO),
         };
         self.window.want(observation, &rule, demand)
     }
@@ -121,15 +124,21 @@ impl MemoryRule {
             allocation,
             doublings,
         });
-        let margin = Size::from(memory_margin(value.to_mib()));
+        let margin = Size::from(memory_margin(value.to_mib(), observation.configured_memory));
         margin * f64::from(2_u32.pow(doublings) - 1)
     }
 }
 
 /// The need above which a guest with `size` has too little free memory, and grows with every policy.
-pub(super) fn growth_threshold(kind: GuestKind, size: Size) -> Size {
-    // The reserve depends on the need. Each round leaves at most a tenth of the error.
+pub(super) fn growth_threshold(observation: &Observation<'_>, size: Size) -> Size {
+    // The reserve depends on the need. Each round leaves at most a quarter of the error.
     let has = size.to_mib();
-    let closer = |need, _round| has.saturating_sub(least_free(kind, need));
+    let closer = |need, _round| {
+        has.saturating_sub(least_free_of(
+            observation.kind,
+            observation.configured_memory,
+            need,
+        ))
+    };
     (0..3).fold(has, closer).into()
 }

@@ -46,6 +46,8 @@ pub struct Sample {
 pub struct Observation<'a> {
     /// The kind of guest: the node's kernel drops file cache of a container before the container is under memory pressure.
     pub kind: GuestKind,
+    /// The configured memory of the guest, which bounds its margin.
+    pub configured_memory: Mib,
     /// The time of the tick.
     pub now: Moment,
     /// The second of the week at `now`, from Monday 00:00 in the node's time zone. For a history without dates, the
@@ -227,13 +229,13 @@ fn with_headroom(observation: &Observation<'_>, need: Size) -> Size {
     let amount = need * (1.0 + observation.settings.headroom.fraction());
     match observation.resource {
         Resource::Cpu => amount.max(need * LEAST_FREE),
-        Resource::Memory => amount.max(with_margin(need)),
+        Resource::Memory => amount.max(with_margin(observation, need)),
     }
 }
 
 /// The memory `need` plus the margin that every guest keeps.
-fn with_margin(need: Size) -> Size {
-    need + memory_margin(need.to_mib()).into()
+fn with_margin(observation: &Observation<'_>, need: Size) -> Size {
+    need + memory_margin(need.to_mib(), observation.configured_memory).into()
 }
 
 /// The smallest size of the method that is at least `amount`, within the limits.

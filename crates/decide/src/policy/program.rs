@@ -125,6 +125,7 @@ mod tests {
         let rule: ResourceSettings = VmSettings::default().cpu.rule;
         let observation = Observation {
             kind: GuestKind::Qemu,
+            configured_memory: vm_autoscale_model::Mib::gib(16),
             now: ASKED + after,
             second_of_week: 0,
             longest_gap: Duration::from_secs(300),

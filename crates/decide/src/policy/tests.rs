@@ -88,6 +88,7 @@ impl Vm {
         let (min, max, grain) = self.limits;
         self.policy.want(&Observation {
             kind: self.kind,
+            configured_memory: Mib::gib(16),
             now: self.now,
             second_of_week: second_of_week(self.now),
             longest_gap: Duration::from_secs(300),

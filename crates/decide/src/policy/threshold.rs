@@ -129,7 +129,7 @@ impl Threshold {
                 up.max(CPU_MEAN).max(length(observation.usage)),
             ),
             // The reserve applies at once.
-            Resource::Memory => match growth_threshold(observation.kind, observation.allocation) {
+            Resource::Memory => match growth_threshold(observation, observation.allocation) {
                 tight if tight <= high => (tight, Duration::ZERO),
                 _ => (high, up),
             },
@@ -138,7 +138,7 @@ impl Threshold {
         let smaller = (observation.allocation - step(resource)).max(observation.min);
         let low = match resource {
             Resource::Cpu => low,
-            Resource::Memory => low.min(smaller - with_margin(Size::ZERO)),
+            Resource::Memory => low.min(smaller - with_margin(observation, Size::ZERO)),
         };
         let (lower, upper) = self.usages.bounds(observation, None);
         Outlook {

@@ -20,6 +20,7 @@ fn busy_beside(others: impl IntoIterator<Item = OtherNode>) -> Harness {
     vm.cpu.usage = cpu_usage(2.0);
     vm.memory.need = memory_need(4000);
     let mut harness = Harness::with_vms([vm]);
+    harness.settings.host.is_reserve_written = true;
     let others = others.into_iter().collect();
     harness.snapshot.cluster.others = Reading::known(others, NOW, Source::Pvestatd);
     harness

@@ -120,15 +120,14 @@ fn memory_above_the_configured_size_goes_first_even_if_it_is_in_use() {
 }
 
 #[test]
-fn a_vm_with_deflate_on_oom_is_reduced_deeply_before_others_and_windows_last() {
+fn windows_is_reduced_last() {
     let mut node = Node::with(&[8; 3]);
-    node.harness.vm(101).memory.balloon.deflates_on_oom = true;
     node.harness.vm(103).memory.balloon.is_filled_at_boot = true;
     node.capacity = 21 * GIB;
     node.run(5);
     let sizes = node.sizes();
     assert!(
-        sizes[0] < 4600 && sizes[1] >= 6144 && sizes[2] == 8192,
+        sizes[0] < 6144 && sizes[1] < 6144 && sizes[2] == 8192,
         "{sizes:?}"
     );
 
@@ -326,7 +325,7 @@ fn the_lack_of_a_node_has_no_upper_end() {
     let plan = node.step();
     let lacks = Mib(76 * GIB - BUFFER - 10);
     assert_eq!(plan.capacity.unwrap().lacks_after_reclaiming, lacks);
-    assert_eq!(plan.full.unwrap().lacks, lacks + Mib(BUFFER + 3 * GIB));
+    assert_eq!(plan.full.unwrap().lacks, plan.capacity.unwrap().lacks);
 }
 
 #[test]

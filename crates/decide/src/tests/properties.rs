@@ -91,7 +91,7 @@ prop_compose! {
         HostLimits {
             max_cpu: Percent::whole(max_cpu),
             max_memory: Percent::whole(max_memory),
-            reserve_memory: Mib(reserve),
+            reserve_memory: Mib(reserve), is_reserve_written: true,
             memory_overcommit: Some(Ratio::hundredths(100)),
             cpu_overcommit: ratio.map(Ratio::hundredths),
             failover_fit: FailoverFit::Ha,
@@ -235,7 +235,9 @@ fn no_plan_leaves_the_limits_or_the_budget() {
                         prop_assert!(to <= Cores::whole(vm.cpu.ceiling));
                         prop_assert!(change.grows() || to >= limits.cpu_min);
                         prop_assert!(vm.cpu.usage.value().is_some(), "unknown never changes anything");
-                        cpu += (change.to.value() - change.from.value()).max(0.0);
+                        // The configured cores need no capacity.
+                        let configured = change.method.configured_limit(&vm.configured_options).0;
+                        cpu += (change.to.value() - change.from.value().max(configured)).max(0.0);
                     }
                     Amount::Memory(to) => {
                         // A VM above its maximum shrinks in limited steps.
@@ -250,7 +252,7 @@ fn no_plan_leaves_the_limits_or_the_budget() {
                             prop_assert!(!rests || gives_up || to.as_f64() >= configured_size, "{change:?}");
                             let need = vm.memory.need.value().unwrap().need;
                             let is_above_configured = gives_up && to.as_f64() >= configured_size;
-                            prop_assert!(is_above_configured || to >= need + memory_margin(need), "{change:?}");
+                            prop_assert!(is_above_configured || to >= need + memory_margin(need, vm.configured_options.most_memory()), "{change:?}");
                             prop_assert!(to >= limits.memory_min || to >= vm.memory.configured);
                         }
                     }

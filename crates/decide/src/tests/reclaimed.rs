@@ -1,4 +1,4 @@
-//! Memory below the configured size comes back whatever else is wrong, and the agent knows its own traces.
+//! Memory below the configured size comes back whatever else is wrong, and the agent knows its own changes.
 
 use super::*;
 use vm_autoscale_model::{FileUpdate, HandOverGap, Hold, LiveSize, MemoryNeed, OutcomeCause};

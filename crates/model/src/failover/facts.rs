@@ -104,6 +104,8 @@ pub struct GuestFacts {
     pub least_cpus: u32,
     /// What else that start needs, each with the nodes that have it.
     pub resources: Vec<(LocalResource, BTreeSet<NodeName>)>,
+    /// The nodes of which it is unknown whether they have all of that.
+    pub unchecked_on: BTreeSet<NodeName>,
     /// The nodes on which its hookscript frees memory before that start.
     pub makes_room_on: BTreeSet<NodeName>,
     /// The memory that it occupies now, if its node has reported that.
@@ -135,6 +137,7 @@ impl GuestFacts {
             boot: Boot::Gradual,
             least_cpus: 1,
             resources: Vec::new(),
+            unchecked_on: BTreeSet::new(),
             makes_room_on: BTreeSet::new(),
             occupied: None,
             scheduled: Usage {

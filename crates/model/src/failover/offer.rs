@@ -27,12 +27,12 @@ pub struct NodeOffer {
     /// The guests that the installed HA manager counts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counted: Option<Counted>,
-    /// The hookscripts of the cluster's guests that are on a local storage, by volume, as this node has them.
+    /// The hookscripts and `cicustom` files of the cluster's guests that are on a local storage, by volume, as this node has them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub hookscripts: BTreeMap<String, Hookscript>,
 }
 
-/// The file of a hookscript on one node.
+/// The file of a hookscript or of `cicustom` on one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Hookscript {

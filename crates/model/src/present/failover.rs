@@ -44,8 +44,12 @@ impl Display for FailoverObstacle {
                     LocalResource::Disk => "a disk",
                     LocalResource::Device => "a device",
                     LocalResource::Hookscript => "the hookscript",
+                    LocalResource::CloudInitFile => "a cloud-init file",
                 };
                 write!(f, "{resource} of {} is not on {node}", named(vmid))
+            }
+            Self::Unchecked { vmid } => {
+                write!(f, "{} needs files that cannot be checked", named(vmid))
             }
             Self::NoStatus { node } => write!(f, "{node} reports no status"),
             Self::StaysReduced { node } => write!(f, "no agent on {node} returns reclaimed memory"),
@@ -81,6 +85,14 @@ impl FailoverObstacle {
                 resource: LocalResource::Hookscript,
                 ..
             } => "Copy the hookscript to every node, and make it executable.",
+            Self::NotOnNode {
+                resource: LocalResource::CloudInitFile,
+                ..
+            } => "Put the files of `cicustom` on shared storage, or copy them to every node.",
+            Self::Unchecked { .. } => {
+                "Set shared=1 on a mount point, a disk or a storage that all nodes have. A hookscript or a file of `cicustom` on local \
+                 storage can be checked only on nodes with an agent."
+            }
             Self::TooFast => {
                 "A guest waits for free memory if its hookscript runs `vm-autoscale make-room`. Add that call to the script that \
                  the guest has. For a guest without one, install make-room.sh on every node."
@@ -158,7 +170,9 @@ impl Takeover {
     pub fn reason(&self) -> Option<String> {
         let (lacks, nodes) = (rounded_up(self.lacks_mib), listed(&self.full_nodes, "and"));
         if self.unknown {
-            return (lacks > Mib::ZERO).then(|| "containers need a week of data".to_owned());
+            let of_containers =
+                (lacks > Mib::ZERO).then(|| "containers need a week of data".to_owned());
+            return of_containers.or_else(|| self.obstacle.as_ref().map(ToString::to_string));
         }
         let lacks = (self.lacks_mib > Mib::ZERO).then(|| format!("{lacks} lacking on {nodes}"));
         let obstacle = self.obstacle.as_ref().map(ToString::to_string);
@@ -345,7 +359,9 @@ impl Failover {
         }
         let obstacles = self
             .advised()
-            .filter(|takeover| takeover.fails())
+            .filter(|takeover| {
+                takeover.fails() || takeover.unknown && takeover.lacks_mib == Mib::ZERO
+            })
             .filter_map(|takeover| takeover.obstacle.as_ref());
         let remedies = BTreeSet::from_iter(obstacles.filter_map(FailoverObstacle::remedy));
         notes.extend(remedies.into_iter().map(str::to_owned));

@@ -283,8 +283,13 @@ fn host_limits(resource: Resource, host: &HostLimits) -> String {
             )
         }
         (Resource::Memory, _) => format!(
-            "host.max_memory is {}, host.reserve_memory {}, host.memory_overcommit {}",
+            "host.max_memory is {}, host.reserve_memory {}{}, host.memory_overcommit {}",
             host.max_memory,
+            if host.is_reserve_written {
+                ""
+            } else {
+                "at most "
+            },
             host.reserve_memory,
             host.memory_overcommit
                 .map_or("unlimited".to_owned(), |ratio| ratio.to_string())

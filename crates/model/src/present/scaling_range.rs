@@ -50,8 +50,8 @@ impl ScalingRange {
             ),
             Gap::CeilingTooHigh => format!(
                 "{resource} has a ceiling that no longer fits this node: the VM can take so much without asking, at a boot or by \
- deflate-on-oom, that the node's OOM killer ends a guest. Migrate a VM, or run `vm-autoscale prepare {vm} --undo` and \
- {prepare} for a ceiling that fits."
+                 deflate-on-oom, that the node's OOM killer ends a guest. Migrate a VM, or run `vm-autoscale prepare {vm} --undo` and \
+                 {prepare} for a ceiling that fits."
             ),
             Gap::NotAutomatic => format!(
                 "{resource} changes only when you run `vm-autoscale apply {vm}`: the mode is not auto."

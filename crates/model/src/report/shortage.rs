@@ -68,7 +68,8 @@ impl PressureKind {
 pub fn is_full(resource: Resource, need: f64, size: f64) -> bool {
     let least_free = match resource {
         Resource::Cpu => size * 0.1,
-        Resource::Memory => (size * 0.05).min(2.0 * memory_margin(Mib::from_f64(need)).as_f64()),
+        Resource::Memory => (size * 0.05)
+            .min(2.0 * memory_margin(Mib::from_f64(need), Mib::from_f64(size)).as_f64()),
     };
     size - need <= least_free
 }

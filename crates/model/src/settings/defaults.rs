@@ -31,6 +31,7 @@ impl Default for Settings {
                 cpu_overcommit: None,
                 max_memory: Percent::whole(90),
                 reserve_memory: Mib::gib(2),
+                is_reserve_written: false,
                 memory_overcommit: Some(Ratio::hundredths(100)),
                 failover_fit: FailoverFit::Ha,
             },

@@ -1,4 +1,4 @@
-//! The nodes that have the disks, devices and hookscript of a guest (`storage.cfg`, `replication.cfg`, `mapping/*.cfg`).
+//! The nodes that have the disks, devices and snippets of a guest (`storage.cfg`, `replication.cfg`, `mapping/*.cfg`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt;
@@ -14,7 +14,8 @@ use super::sections::{Section, is_true, property, sections};
 use crate::config_file::ConfigLines;
 
 /// The types that are shared without the option `shared` (pve-storage: Plugin.pm: @SHARED_STORAGE).
-const SHARED: [&str; 9] = [
+const SHARED: [&str; 10] = [
+    "glusterfs",
     "iscsi",
     "nfs",
     "cifs",
@@ -25,6 +26,8 @@ const SHARED: [&str; 9] = [
     "drbd",
     "pbs",
 ];
+/// The types that are local without that option. Any other one comes from a plugin of a third party.
+const NOT_SHARED: [&str; 5] = ["dir", "btrfs", "lvm", "lvmthin", "zfspool"];
 /// The storage that exists also without an entry (Plugin.pm: parse_config).
 const LOCAL: &str = "dir: local\n\tpath /var/lib/vz\n";
 /// The options that name a volume, without their numbers.
@@ -55,8 +58,9 @@ pub struct Resources {
 struct Storage {
     nodes: Nodes,
     is_shared: bool,
+    has_unknown_type: bool,
     can_replicate: bool,
-    /// The directory of its hookscripts, relative to the root.
+    /// The directory of its snippets, relative to the root.
     snippets: PathBuf,
 }
 
@@ -72,6 +76,8 @@ impl Storage {
                 false => &named & all,
             },
             is_shared: SHARED.contains(&section.kind) || section.is_set("shared"),
+            has_unknown_type: !SHARED.contains(&section.kind)
+                && !NOT_SHARED.contains(&section.kind),
             can_replicate: section.kind == "zfspool",
             snippets: Path::new(path).join(snippets),
         }
@@ -131,33 +137,56 @@ impl Resources {
                     kind @ ("hostpci" | "usb" | "virtiofs" | "serial" | "parallel") => {
                         (LocalResource::Device, self.with_device(kind, value()?)?)
                     }
-                    "hookscript" => (
-                        LocalResource::Hookscript,
-                        self.storage_of(value()?)?.nodes.clone(),
-                    ),
+
                     _ => return None,
                 },
             )
         });
+        let snippets = snippets(config).into_iter();
+        let snippets = snippets.filter_map(|(resource, volume)| {
+            Some((resource, self.storage_of(volume)?.nodes.clone()))
+        });
         needed
+            .chain(snippets)
             .filter(|(_, nodes)| nodes.len() < self.nodes)
             .collect()
+    }
+
+    /// Whether a disk in `config` is a path, or is on a type of storage that this version does not know.
+    pub fn has_unchecked_disk(&self, config: &ConfigLines) -> bool {
+        let options = config.options().filter(|option| {
+            DISKS.contains(&option.trim_end_matches(|it: char| it.is_ascii_digit()))
+        });
+        let mut volumes =
+            options.filter_map(|option| unshared_volume(config.at_next_start(option)?));
+        volumes.any(|volume| self.is_unchecked(volume))
+    }
+
+    fn is_unchecked(&self, volume: &str) -> bool {
+        volume.starts_with('/')
+            || self
+                .storage_of(volume)
+                .is_some_and(|it| it.has_unknown_type && !it.is_shared)
+    }
+
+    /// The nodes on which the storage of `volume` is enabled; `None` if it is not configured.
+    fn nodes_of(&self, volume: &str) -> Option<&Nodes> {
+        Some(&self.storage_of(volume)?.nodes)
     }
 
     fn storage_of(&self, volume: &str) -> Option<&Storage> {
         self.storages.get(volume.split_once(':')?.0)
     }
 
-    /// The nodes that have a disk; `None` if it limits nothing.
+    /// The nodes that have a disk; `None` if it limits nothing, or cannot be checked.
     fn with_disk(&self, guest: VmId, disk: &str) -> Option<Nodes> {
-        let volume = main_property(disk, "file").or(property(disk, "volume"))?;
-        if property(disk, "shared").is_some_and(is_true) || volume == "none" {
-            return None;
+        let volume = unshared_volume(disk)?;
+        if self.is_unchecked(volume) {
+            return self.nodes_of(volume).cloned();
         }
         let Some(storage) = self.storage_of(volume) else {
-            // A path, the node's CD drive, or a storage that was removed. If none is configured, there is nothing to compare.
-            return (!volume.contains(':') || volume.starts_with('/') || self.storages.len() > 1)
-                .then(Nodes::new);
+            // The node's CD drive, or a storage that was removed. If none is configured, there is nothing to compare.
+            return (!volume.contains(':') || self.storages.len() > 1).then(Nodes::new);
         };
         // Each start creates a missing cloud-init disk (qemu-server: Cloudinit.pm: commit_cloudinit_disk).
         if storage.is_shared || volume.contains(&format!("vm-{guest}-cloudinit")) {
@@ -182,27 +211,55 @@ impl Resources {
         }
     }
 
-    /// The hookscript `volume`, if it is on a shared storage. A read there can hang, so its name must tell what it does.
-    pub fn shared_hookscript(&self, volume: &str) -> Option<Hookscript> {
+    /// The snippet `volume`, if it is on a shared storage. A read there can hang, so its name must tell what it does.
+    pub fn shared_snippet(&self, volume: &str) -> Option<Hookscript> {
         self.storage_of(volume)?.is_shared.then(|| purpose(volume))
     }
 
-    /// The hookscript `volume` on this node, if it is on a local storage (GuestHelpers.pm: check_hookscript). Blocks.
-    pub fn local_hookscript(&self, layout: &Layout, volume: &str) -> Option<Hookscript> {
+    /// The snippet `volume` on this node, if it is on a local storage. A hookscript must be executable (GuestHelpers.pm: check_hookscript).
+    /// Blocks.
+    pub fn local_snippet(
+        &self,
+        layout: &Layout,
+        resource: LocalResource,
+        volume: &str,
+    ) -> Option<Hookscript> {
         let storage = self.storage_of(volume).filter(|it| !it.is_shared)?;
         let path = layout
             .root()
             .join(&storage.snippets)
             .join(volume.rsplit_once('/')?.1);
-        let runs = path
+        let is_script = resource == LocalResource::Hookscript;
+        let exists = path
             .metadata()
-            .is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0);
+            .is_ok_and(|it| it.is_file() && (!is_script || it.permissions().mode() & 0o111 != 0));
         Some(match purpose(volume) {
-            _ if !runs => Hookscript::Missing,
+            _ if !exists => Hookscript::Missing,
+            _ if !is_script => Hookscript::Other,
             Hookscript::Other => purpose(&read_text(&path).unwrap_or_default()),
             by_name => by_name,
         })
     }
+}
+
+/// The volumes of the hookscript and of `cicustom`. Each start reads all of them (qemu-server: Cloudinit.pm: get_custom_cloudinit_files).
+pub fn snippets(config: &ConfigLines) -> Vec<(LocalResource, &str)> {
+    let script = config
+        .at_next_start("hookscript")
+        .map(|volume| (LocalResource::Hookscript, volume));
+    let custom = config
+        .at_next_start("cicustom")
+        .unwrap_or_default()
+        .split(',');
+    let custom =
+        custom.filter_map(|file| Some((LocalResource::CloudInitFile, file.split_once('=')?.1)));
+    script.into_iter().chain(custom).collect()
+}
+
+/// The volume of `disk`, unless it has none or is marked as shared.
+fn unshared_volume(disk: &str) -> Option<&str> {
+    let volume = main_property(disk, "file").or(property(disk, "volume"))?;
+    (volume != "none" && !property(disk, "shared").is_some_and(is_true)).then_some(volume)
 }
 
 /// What a hookscript with this name or text does.

@@ -58,7 +58,7 @@ export function Gain({nodes, more}) {
         `of ${mib(more.each_mib)} each, ${more.at_safe_limit ? 'within the safe overcommit' : more.keeps_failover_room ? 'with memory kept for a failover' : 'at the recommended sizes'}`)}
       ${all.scaleUps != null && tile(all.scaleUps, all.scaleUps === 1 ? 'scale-up' : 'scale-ups', 'in the last 7 days')}
     </ul>
-    ${nodes.length === 1 && nodes[0].overview.report.overcommit?.map(({memory}) => html`<p class="soft">${overcommit(memory)}</p>`)}
+    ${nodes.length === 1 && nodes[0].overview.report.overcommit?.filter(({memory}) => memory.configured_mib >= 0.75 * memory.capacity_mib).map(({memory}) => html`<p class="soft">${overcommit(memory)}</p>`)}
     <${MemoryChart} overviews=${nodes.map(({overview}) => overview)} present=${all} />`;
 }
 

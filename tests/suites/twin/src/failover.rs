@@ -55,6 +55,7 @@ impl Failover {
             sizes_fit: false,
             memory: 0,
             swap: 0,
+            refills_huge_pages: false,
             balloon: BalloonSpeed::EMULATED,
             guests,
             caches_fill_at: if at < 3600 { 0 } else { 3700 },
@@ -171,6 +172,7 @@ fn facts(day: &Day) -> ClusterFacts {
             VmConfig::parse(&guest.config()).configured_options(),
         );
         GuestFacts {
+            unchecked_on: Default::default(),
             id: vm_id(guest.id),
             kind: GuestKind::Qemu,
             node: if guest.begins == Begins::Running {

@@ -61,6 +61,7 @@ fn observation<'a>(
 ) -> Observation<'a> {
     Observation {
         kind: GuestKind::Qemu,
+        configured_memory: Mib::gib(16),
         now,
         second_of_week: 0,
         longest_gap: Duration::from_secs(300),

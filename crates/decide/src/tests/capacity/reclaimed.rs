@@ -60,6 +60,7 @@ fn container(id: u32, limit: u32, used: f64) -> VmView {
 fn cpu_overcommit_neither_limits_a_container_nor_takes_from_one() {
     let mut busy = vm(101);
     busy.cpu = container(101, 2, 2.0).cpu;
+    busy.configured_options.cpulimit = Some(Cores::whole(2));
     let mut harness = Harness::with_vms([busy, container(201, 1, 1.0), container(202, 6, 0.1)]);
     harness.profile().cpu.method = CpuMethod::Cpulimit;
     harness.settings.host.cpu_overcommit = Some(Ratio::hundredths(10));
