@@ -210,6 +210,34 @@ fn generated_days_pass_the_gate() {
 }
 
 #[test]
+fn days_with_opt_outs_and_on_small_nodes_pass_the_gate() {
+    let days = for_all_seeds(|seed| {
+        let (heading, day) = if seed.is_multiple_of(2) {
+            ("opt-outs", generate::with_opt_outs(&generate::day(seed)))
+        } else {
+            let day = generate::small_day(seed);
+            (
+                if day.sizes_fit {
+                    "small, fit"
+                } else {
+                    "small, overcom."
+                },
+                day,
+            )
+        };
+        let run = run(&day);
+        (heading, day, run)
+    });
+    let headings = ["opt-outs", "small, fit", "small, overcom."];
+    check(
+        "Days with opt-outs, and days on nodes of 8 and 16 GiB",
+        &headings,
+        &days,
+        describe,
+    );
+}
+
+#[test]
 fn failovers_after_a_yes_pass_the_gate() {
     let runs = for_all_seeds(|seed| {
         let failover = Failover::draw(seed);
@@ -282,6 +310,29 @@ fn days_at_the_stated_limit_pass_the_gate() {
     check(
         &format!("Days at the limits of overcommit {ratios:?}"),
         &headings,
+        &days,
+        describe,
+    );
+}
+
+/// The reason why no overcommit counts as safe while khugepaged refills huge pages.
+#[test]
+#[ignore = "a measurement: see docs/figures.md"]
+fn refilled_huge_pages() {
+    let days = for_all_seeds(|seed| {
+        [("1.0, refilled", 1.0), ("1.1, refilled", 1.1)].map(|(heading, ratio)| {
+            let day = Day {
+                refills_huge_pages: true,
+                ..generate::day_at(seed, ratio, Protection::Reserve)
+            };
+            let run = run(&day);
+            (heading, day, run)
+        })
+    });
+    let days = Vec::from_iter(days.into_iter().flatten());
+    check(
+        "Days on which khugepaged refills huge pages",
+        &["1.0, refilled", "1.1, refilled"],
         &days,
         describe,
     );

@@ -14,6 +14,9 @@ pub const LARGE: &str = "autoscale-large";
 pub const LARGE_BY_THRESHOLD: &str = "autoscale-threshold";
 /// The tag of the profile with `shrink: always`. Without that setting, the agent never reduces a container.
 pub const SHRINKING: &str = "autoscale-shrinking";
+/// The tags of the profiles with `mode: recommend`, and with both methods off.
+pub const RECOMMENDING: &str = "autoscale-recommending";
+pub const FIXED: &str = "autoscale-fixed";
 /// The speed at which an ordinary job on KVM fills the page cache of its guest, in MiB a second.
 pub const CACHES_FILL: i64 = 300;
 
@@ -24,6 +27,8 @@ pub struct Day {
     pub sizes_fit: bool,
     pub memory: i64,
     pub swap: i64,
+    /// Whether khugepaged takes back what balloons have freed, as it does unless `max_ptes_none` is 0.
+    pub refills_huge_pages: bool,
     pub balloon: BalloonSpeed,
     pub guests: Vec<Guest>,
     /// The second from which the guests read their files.
@@ -205,6 +210,34 @@ pub enum Edit {
     /// A playbook sets `cores` to the number in its inventory.
     PutCoresBack,
     Memory(i64),
+    OptOut(OptOut),
+}
+
+/// The ways in which an admin tells the agent to leave a guest alone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OptOut {
+    ExcludingTag,
+    TagRemoved,
+    ModeRecommend,
+    MethodsOff,
+}
+
+impl OptOut {
+    pub const ALL: [Self; 4] = [
+        Self::ExcludingTag,
+        Self::TagRemoved,
+        Self::ModeRecommend,
+        Self::MethodsOff,
+    ];
+
+    fn tags(self) -> Option<&'static str> {
+        match self {
+            Self::ExcludingTag => Some("autoscale;no-autoscale"),
+            Self::TagRemoved => None,
+            Self::ModeRecommend => Some(RECOMMENDING),
+            Self::MethodsOff => Some(FIXED),
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -329,6 +362,7 @@ impl Edit {
             Self::DeleteShares => ("shares", None),
             Self::PutCoresBack => ("cores", Some(guest.cores.to_string())),
             Self::Memory(mib) => ("memory", Some(mib.to_string())),
+            Self::OptOut(way) => ("tags", way.tags().map(str::to_owned)),
         }
     }
 }

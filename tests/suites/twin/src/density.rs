@@ -82,6 +82,7 @@ fn day(seed: u64, count: u32) -> Day {
         sizes_fit: false,
         memory: NODE,
         swap: 0,
+        refills_huge_pages: false,
         balloon: BalloonSpeed::EMULATED,
         guests,
         caches_fill_at: HOUR,

@@ -90,6 +90,7 @@ impl Trial {
             sizes_fit: true,
             memory: 128 * 1024,
             swap: 0,
+            refills_huge_pages: false,
             balloon: self.balloon,
             guests: vec![guest],
             caches_fill_at: 0,

@@ -14,8 +14,9 @@ use vm_autoscale_cluster::{AgentReport, AppliedChange, Member, Resize, Round};
 use vm_autoscale_decide::{Learned, plan};
 use vm_autoscale_model::ticks::{Runner, Schedule};
 use vm_autoscale_model::{
-    Actor, Amount, Candidate, ChangeResult, ClusterFindings, Hold, MemoryAccount, Method, Mib,
-    Pause, Percentage, PolicyKind, Resource, Settings, Shrink, VmSettings,
+    Actor, Amount, Candidate, ChangeResult, ClusterFindings, CpuMethod, Hold, MemoryAccount,
+    MemoryMethod, Method, Mib, Mode, Pause, Percentage, PolicyKind, Resource, Settings, Shrink,
+    VmSettings,
 };
 use vm_autoscale_observe::Readings;
 use vm_autoscale_plans::{
@@ -207,6 +208,18 @@ impl Agent {
         settings
             .profiles
             .insert(shrinking.profile.clone(), shrinking);
+        let mut fixed = settings.profiles["default"].clone();
+        let recommending = VmSettings {
+            profile: "recommending".to_owned(),
+            mode: Mode::Recommend,
+            ..fixed.clone()
+        };
+        fixed.profile = "fixed".to_owned();
+        fixed.cpu.method = CpuMethod::Off;
+        fixed.memory.method = MemoryMethod::Off;
+        settings
+            .profiles
+            .extend([recommending, fixed].map(|own| (own.profile.clone(), own)));
         Self {
             settings,
             learned: Learned::default(),
@@ -311,6 +324,7 @@ impl Agent {
     fn tick(&mut self, process: &mut Process, world: &mut World<'_>) {
         let now = world.now;
         let changes = |vm| process.executor.running_changes(vm);
+        process.observer.also_read = self.learned.possibly_reduced().collect();
         let mut readings = process.observer.read(world, &self.settings, changes);
         process.held.fill_in(&mut readings, span(now));
         let mut findings = self.cluster_round(process, world, &readings);

@@ -53,6 +53,8 @@ struct Watch {
 
 #[derive(Debug, Default)]
 pub(super) struct Observer {
+    /// The guests that are read even if they have opted out.
+    pub(super) also_read: Vec<VmId>,
     watches: BTreeMap<u32, Watch>,
     containers: BTreeMap<u32, container::Watch>,
     last_tick: u32,
@@ -110,7 +112,9 @@ impl Observer {
             .filter_map(|vm| Some((vm_id(vm.guest.id), vm.config.next_start()?)))
             .collect();
         for vm in &world.vms {
-            if vm.is_here() && settings.selection(&candidate(vm)) != Selection::No {
+            let is_read = self.also_read.contains(&vm_id(vm.guest.id))
+                || settings.selection(&candidate(vm)) != Selection::No;
+            if vm.is_here() && is_read {
                 let id = vm.guest.id;
                 let mut view = match vm.guest.is_container() {
                     true => self
@@ -140,6 +144,7 @@ impl Observer {
             .or(self.swapped.1);
         self.swapped = (swapped, swapped_at);
         (host.demand.swap, host.demand.swapped) = (mib(world.day.swap), mib(swapped));
+        host.demand.refills_huge_pages = world.day.refills_huge_pages;
         host.demand.is_strained = swapped_at.is_some_and(|at| world.now - at < 10);
         host.cpu_used = Reading::known(Cores::whole(4), now, Source::Proc);
         host.memory_available = Reading::known(mib(world.available()), now, Source::Proc);

@@ -112,6 +112,10 @@ impl Draw {
             true => self.rng.i64(120..=175),
             false => self.rng.i64(45..=95),
         };
+        // The kernel fills most of a very small VM.
+        if guest.memory * percent / 100 <= guest.need_at_rest() {
+            return;
+        }
         let what = What::Rise {
             vm,
             mib: guest.memory * percent / 100 - guest.need_at_rest(),

@@ -1,15 +1,18 @@
 //! Draws a day from a seed: the guests, the `episodes` of the day, and the memory of the node.
 
 mod episodes;
+mod small;
 
 use fastrand::Rng;
 use vm_autoscale_decide::ENOUGH_SWAP;
 use vm_autoscale_model::Protection;
 
 use crate::day::{
-    BalloonSpeed, Begins, CACHES_FILL, Command, Day, END, Event, Guest, LARGE, OWN_USE, QEMU,
-    SHRINKING, System, What,
+    BalloonSpeed, Begins, CACHES_FILL, Command, Day, END, Edit, Event, Guest, LARGE, OWN_USE,
+    OptOut, QEMU, SHRINKING, System, Trouble, What,
 };
+
+pub use small::small_day;
 
 /// The fastest slow rise, in MiB a second. A reduced VM with 512 MiB available survives it for ten seconds.
 pub const SLOW_RISE: i64 = 50;
@@ -36,6 +39,38 @@ pub fn roomy(day: &Day) -> Day {
         memory: day.memory * 2,
         ..day.clone()
     }
+}
+
+/// `day` in which most managed guests opt out after the agent can have reduced them, some while it is stopped. Later, a VM leaves the node.
+pub fn with_opt_outs(day: &Day) -> Day {
+    let mut draw = Draw {
+        rng: Rng::with_seed(day.seed),
+        day: day.clone(),
+    };
+    for guest in day.guests.iter().filter(|guest| guest.tag.is_some()) {
+        let at = draw.rng.u32(2 * 3600..END - 4 * 3600);
+        if draw.chance(25) {
+            continue;
+        }
+        if draw.chance(30) {
+            draw.add(
+                at - 5,
+                What::Trouble {
+                    trouble: Trouble::AgentDown,
+                    lasts: 60,
+                },
+            );
+        }
+        let edit = Edit::OptOut(draw.pick(&OptOut::ALL));
+        draw.add(at, What::Edit { vm: guest.id, edit });
+        if draw.chance(40) {
+            let vm = day.guests[draw.rng.usize(..day.guests.len())].id;
+            let at = at + draw.rng.u32(..1800);
+            draw.add(at, What::MigrateOut { vm });
+        }
+    }
+    draw.day.events.sort_by_key(|event| event.at);
+    draw.day
 }
 
 /// `day` with the balloons of KVM.
@@ -116,7 +151,12 @@ struct Draw {
 
 impl Draw {
     /// A day whose configured sizes are `overcommit` percent of the node's memory, or fit.
-    fn day(seed: u64, mut rng: Rng, overcommit: Option<i64>) -> Day {
+    fn day(seed: u64, rng: Rng, overcommit: Option<i64>) -> Day {
+        Self::day_with(seed, rng, overcommit, |_| {})
+    }
+
+    /// The same with guests that `adapt` changes before their events are drawn.
+    fn day_with(seed: u64, mut rng: Rng, overcommit: Option<i64>, adapt: fn(&mut Self)) -> Day {
         let mut last_commands = [Command::Release, Command::Undo];
         rng.shuffle(&mut last_commands);
         let day = Day {
@@ -124,6 +164,7 @@ impl Draw {
             sizes_fit: overcommit.is_none(),
             memory: 0,
             swap: 0,
+            refills_huge_pages: false,
             balloon: BalloonSpeed::EMULATED,
             guests: Vec::new(),
             // At once, or after the hour in which the agent only watches a new guest.
@@ -135,6 +176,7 @@ impl Draw {
         let mut draw = Self { rng, day };
         draw.vms();
         draw.containers();
+        adapt(&mut draw);
         draw.preparations();
         draw.episodes();
         // The guests use what the last releases have given them.

@@ -19,6 +19,8 @@ pub enum Kind {
     CommandOvercommits,
     /// The memory of a VM is not free at its start after `make-room`, although managed VMs have it idle.
     MakeRoomInVain,
+    /// A guest that has opted out stays below its configured size, although the agent runs and the node has the memory.
+    OptedOutStaysReduced,
     FileNotRestored,
     GuestNotRestored,
     /// The admin has set a size that the agent had written that day. That looks like a tool which puts a saved value back, so the
@@ -120,6 +122,7 @@ impl Kind {
             | Self::CommandOvercommits
             | Self::ReleaseWaits
             | Self::ReleaseNeverEnds
+            | Self::OptedOutStaysReduced
             | Self::FileNotRestored
             | Self::GuestNotRestored
             | Self::KeepsDeflatedMemory

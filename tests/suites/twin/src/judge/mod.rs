@@ -6,9 +6,11 @@
 //! 4. No command commits more memory than the node has.
 //! 5. `make-room` frees the memory for a start, as far as managed VMs have it idle.
 //! 6. After `release` and `prepare --undo`, every file and every running guest is as the admin configured it.
+//! 7. While the agent runs and the node has the memory, no guest that has opted out stays reduced.
 
 mod cause;
 mod kind;
+mod opted_out;
 mod restored;
 
 use std::collections::BTreeMap;
@@ -145,6 +147,8 @@ pub(crate) struct Judge {
     /// The second of the last `make-room` for each guest, and of its last shrink.
     made_room: BTreeMap<u32, u32>,
     shrunk: BTreeMap<u32, u32>,
+    /// The second from which each guest that has opted out could have had its memory back.
+    owed_since: BTreeMap<u32, u32>,
 }
 
 impl Judge {
@@ -185,6 +189,7 @@ impl Judge {
             }
         }
 
+        self.check_opted_out(world);
         for (id, harm) in std::mem::take(&mut world.harms) {
             let vm = world.vm(id);
             match harm {

@@ -131,8 +131,10 @@ impl World<'_> {
 
     fn edit(&mut self, id: u32, edit: Edit) {
         let (option, value) = edit.option(self.vm(id).guest);
+        let was_managed = self.vm(id).is_managed();
         if self.qm_set(id, &[(option, value.clone())]).is_ok() {
             let vm = self.vm_mut(id);
+            vm.has_opted_out |= was_managed && !vm.is_managed();
             vm.configured.set_now(option, value.as_deref());
             vm.lost_shares_unmanaged |= edit == Edit::DeleteShares && !vm.is_managed();
             if let Edit::Memory(size) = edit {

@@ -12,12 +12,13 @@ mod qemu;
 mod qm;
 mod rest;
 
-use vm_autoscale_model::{Moment, NodeName, VmId};
+use vm_autoscale_model::{EXCLUDING_TAG, Moment, NodeName, VmId};
 use vm_autoscale_pve::VmConfig;
 use vm_autoscale_pve::config_file::ConfigLines;
 
 use crate::day::{
-    BalloonSpeed, Begins, CACHES_FILL, Day, END, Edit, Event, Guest, OWN_USE, QEMU, Trouble, What,
+    BalloonSpeed, Begins, CACHES_FILL, Day, END, Edit, Event, FIXED, Guest, OWN_USE, QEMU,
+    RECOMMENDING, Trouble, What,
 };
 pub(crate) use container::Container;
 pub(crate) use files::Files;
@@ -93,6 +94,8 @@ pub(crate) struct Vm<'a> {
     before_rightsize: Option<i64>,
     /// Whether a tool has deleted `shares` while the VM had not opted in.
     pub(crate) lost_shares_unmanaged: bool,
+    /// Whether the guest was managed, and the admin has opted it out.
+    pub(crate) has_opted_out: bool,
     /// The sizes that the agent has written to the `memory` of a container.
     pub(crate) agents_sizes: Vec<i64>,
     /// Whether the admin's last edit of `memory` has set one of them.
@@ -171,7 +174,8 @@ impl Vm<'_> {
 
     /// Whether the guest has opted in.
     pub(crate) fn is_managed(&self) -> bool {
-        !self.config.tags.is_empty()
+        let opts_out = |tag: &String| [EXCLUDING_TAG, RECOMMENDING, FIXED].contains(&tag.as_str());
+        !self.config.tags.is_empty() && !self.config.tags.iter().any(opts_out)
     }
 
     pub(crate) fn programs(&self) -> Option<&Programs> {
@@ -240,6 +244,7 @@ impl<'a> World<'a> {
             configured_size: guest.memory,
             before_rightsize: None,
             lost_shares_unmanaged: false,
+            has_opted_out: false,
             agents_sizes: Vec::new(),
             was_edited_to_agents_size: false,
             has_edited_ceiling: false,
@@ -345,6 +350,10 @@ impl<'a> World<'a> {
         };
         for index in 0..self.vms.len() {
             self.step_vm(index, load);
+        }
+        if day.refills_huge_pages {
+            let mut qemus = self.vms.iter_mut().filter_map(|vm| vm.qemu.as_mut());
+            qemus.any(Qemu::refill);
         }
         if now.is_multiple_of(10) {
             self.auto_balloon();

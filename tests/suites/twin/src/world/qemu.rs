@@ -17,6 +17,10 @@ const MIN_FREE: i64 = 16;
 /// The free memory that MemAvailable does not count, and that the page cache leaves.
 pub(crate) const WATERMARK: i64 = 74;
 
+/// The percentage of a page cache that stays in transparent huge pages after the balloon has taken it. The kernel frees that under
+/// pressure, so it counts as available until khugepaged has refilled it, which a real one did at 0.83 MiB a second.
+const STAYS_IN_HUGE_PAGES: i64 = 70;
+
 /// The report of the balloon driver.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Statistics {
@@ -59,6 +63,9 @@ pub(crate) struct Qemu {
     pub(crate) cache: i64,
     /// The memory of the node that the process occupies.
     pub(crate) resident: i64,
+    /// The discarded parts of huge pages, and the part of `resident` that khugepaged has refilled.
+    discarded: i64,
+    refilled: i64,
     reclaimed: i64,
     kills: u64,
     /// The seconds between two polls of the statistics.
@@ -89,6 +96,8 @@ impl Qemu {
             used: 0,
             cache: 0,
             resident: QEMU,
+            discarded: 0,
+            refilled: 0,
             measured: None,
             reclaimed: 0,
             kills: 0,
@@ -134,6 +143,15 @@ impl Qemu {
         (self.target, self.rests) = (target.min(self.memory), false);
     }
 
+    /// Lets khugepaged work for a second. Returns whether it has found anything to refill.
+    pub(super) fn refill(&mut self) -> bool {
+        let amount = self.discarded.min(1);
+        self.discarded -= amount;
+        self.refilled += amount;
+        self.resident += amount;
+        amount > 0
+    }
+
     /// The memory in DIMMs that the guest has not brought online.
     pub(crate) fn offline(&self, guest: &Guest) -> i64 {
         match self.has_dimms && !guest.onlines_dimms {
@@ -177,6 +195,7 @@ impl Qemu {
             };
             return None;
         }
+        let had = self.actual;
         let most = (self.actual + load.balloon.returns).min(self.memory);
         if !self.rests && self.actual != self.target {
             self.actual = self
@@ -206,12 +225,20 @@ impl Qemu {
         self.reclaimed += (self.cache - available).max(0);
         self.cache = load.fill(guest, self.cache).min(available);
         // Linux reports its free pages to the node, and Windows does not.
-        self.resident = QEMU
+        let own = QEMU
             + if guest.is_windows() {
                 usable
             } else {
                 usable.min(self.used + self.cache)
             };
+        let touched = own - (self.resident - self.refilled);
+        if touched > 0 {
+            self.discarded = (self.discarded - (touched - self.refilled).max(0)).max(0);
+            self.refilled = (self.refilled - touched).max(0);
+        } else if self.actual < had {
+            self.discarded -= touched * STAYS_IN_HUGE_PAGES / 100;
+        }
+        self.resident = own + self.refilled;
         if (now + guest.id).is_multiple_of(self.polls_every) {
             self.statistics = self.measured;
         }
