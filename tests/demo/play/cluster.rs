@@ -232,6 +232,7 @@ fn scenario(number: u32, count: u32, broadcasts: &Path) -> Scenario {
             // The addresses are on this machine, and differ between clusters.
             subnet: format!("127.{}.{low}", high | 0x80),
             broadcasts: Some(broadcasts.to_owned()),
+            max_ptes_none: 0,
             ..NodeSpec::default()
         },
         vms: vms(number).chain(foreign).collect(),

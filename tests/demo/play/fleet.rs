@@ -22,6 +22,7 @@ const FILLED: f64 = 0.85;
 pub(super) fn scenario() -> Result<Scenario> {
     let mut scenario: Scenario = serde_yaml::from_str(include_str!("../../data/fleet.yaml"))?;
     scenario.node.oom_killer = true;
+    scenario.node.max_ptes_none = 0;
     let tags = |id: &u32| {
         if PRODUCTION.contains(id) {
             "tags: prod\n"

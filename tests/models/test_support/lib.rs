@@ -74,6 +74,8 @@ profiles:
     hand_hold: 0s
     cooldown: {up: 1s, down: 2s}
 ";
+/// Ends a configuration: the node keeps the reserve of a large node, whatever its size.
+pub const LARGE_RESERVE: &str = "host: {reserve_memory: 2GiB}\n";
 /// Follows [`QUICK`]: guests follow their need also on a node with capacity.
 pub const ALWAYS: &str = "    shrink: always\n";
 /// Follows [`QUICK`]: unused resources are returned at once, while the policy `adaptive` first keeps the peaks of a

@@ -84,7 +84,7 @@ fn memory_grows_only_as_far_as_another_node_has_capacity_and_shrinks_for_nothing
         needy.balloon(4096).cpu(0.1).uses_memory(2500.0)
     };
     let node = Node::shaped(beside_a_smaller_one(9 * 1024), [vm()]);
-    node.write_config("check_interval: 1s\nhost: {failover_fit: all}\n");
+    node.write_config("check_interval: 1s\nhost: {failover_fit: all, reserve_memory: 2GiB}\n");
     let daemon = node.daemon();
     eventually("the agent is up", || daemon.log().contains(" started; "));
     let rise = Ramp {

@@ -39,6 +39,7 @@ mod methods;
 mod month;
 mod next_start;
 mod nth_call;
+mod opted_out;
 mod output;
 mod overcommitted_node;
 mod page;

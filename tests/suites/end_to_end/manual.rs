@@ -160,7 +160,9 @@ fn the_task_of_excluding_a_guest_protects_it_from_commands_for_all() {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn the_task_of_overcommitting_shows_the_safe_limit() {
-    let has_limit = "await 'vm-autoscale status | grep \"safe up to 1.1\"'";
+    // The node is far from full until another VM starts.
+    let has_limit = "qm set 124 --memory 32768; qm start 124
+        await 'vm-autoscale status | grep \"safe up to 1.1\"'";
     follow(
         "docs/overcommit.md",
         &[],

@@ -208,18 +208,17 @@ fn a_guest_that_does_not_online_vcpus_is_reported_and_given_no_more() {
     let node = Node::with([vm]);
     node.write_config(QUICK);
     let daemon = node.daemon();
-    eventually("the change is partial", || {
-        let last = resource_state(&daemon, 101, "cpu")["last"]["outcome"]["partial"].clone();
-        last.as_str()
-            .is_some_and(|why| why.contains("the guest uses 1"))
-    });
-    let plugged = node.vm(101).vcpus;
-    eventually("the guest is given no more", || {
-        code(&daemon, 101, "cpu") == "guest_ignores"
-            && why(&daemon, 101, "cpu").contains("does not bring hot-plugged vCPUs online")
-    });
+    daemon.says("the guest uses 1");
+    eventually(
+        "the plug is taken back, and the guest is given no more",
+        || {
+            node.vm(101).vcpus == 1
+                && code(&daemon, 101, "cpu") == "guest_ignores"
+                && why(&daemon, 101, "cpu").contains("does not bring hot-plugged vCPUs online")
+        },
+    );
     daemon.stop();
-    assert_eq!(node.vm(101).vcpus, plugged);
+    assert_eq!(node.vm(101).vcpus, 1);
     assert_eq!(node.vm(101).vcpus_online, 1);
 }
 

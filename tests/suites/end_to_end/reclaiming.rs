@@ -4,7 +4,7 @@ use crate::support;
 
 use support::command::Command;
 use support::scenario::{OtherSpec, Scenario};
-use support::{GIVES_BACK, Node, QUICK, Vm, eventually};
+use support::{GIVES_BACK, LARGE_RESERVE, Node, QUICK, Vm, eventually};
 
 const SIZE: u64 = 4096;
 
@@ -18,16 +18,19 @@ fn ordinary(id: u32) -> Vm {
 fn node(vms: impl IntoIterator<Item = Vm>) -> Node {
     let shape = |scenario: &mut Scenario| {
         (scenario.node.memory_mib, scenario.node.base_memory_mib) = (10 * 1024, 2048);
+        scenario.node.max_ptes_none = 0;
         scenario.node.cluster = Some("lab".to_owned());
         (scenario.others).insert("pve2".to_owned(), OtherSpec::default());
     };
     let node = Node::shaped(shape, vms);
-    node.write_config("profiles: {default: {watch_first: 0s, cooldown: {down: 1s}}}\n");
+    node.write_config(&format!(
+        "profiles: {{default: {{watch_first: 0s, cooldown: {{down: 1s}}}}}}\n{LARGE_RESERVE}"
+    ));
     node
 }
 
 fn sizes_fit(node: &Node) -> bool {
-    node.vm(101).balloon_mib + node.vm(102).balloon_mib <= 5400
+    node.vm(101).balloon_mib + node.vm(102).balloon_mib <= 6150
 }
 
 #[test]
@@ -81,7 +84,9 @@ fn pvestatd_does_not_cancel_the_shrink_of_a_locked_vm() {
     // The shrink takes longer than one round of pvestatd.
     let slow = ordinary(101).guest(|guest| guest.balloon_mib_per_s = 350.0);
     let node = Node::shaped(shape, [slow, ordinary(102)]);
-    node.write_config("profiles: {default: {watch_first: 0s}}\n");
+    node.write_config(&format!(
+        "profiles: {{default: {{watch_first: 0s}}}}\n{LARGE_RESERVE}"
+    ));
     node.qm(["set", "101", "--balloon", "1024"]).succeeded();
     node.qm(["set", "101", "--lock", "backup"]).succeeded();
     assert_eq!(node.vm(101).balloon_target_mib, SIZE);

@@ -94,7 +94,9 @@ fn the_annotated_example_shows_the_built_in_values() {
     let mut profile = shown.profiles["default"].clone();
     profile.schedule.clear();
     assert_eq!(profile, built_in.profiles["default"]);
-    assert_eq!(shown.host, built_in.host);
+    let mut host = built_in.host;
+    host.is_reserve_written = true;
+    assert_eq!(shown.host, host);
 }
 
 #[test]

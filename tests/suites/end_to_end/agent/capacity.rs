@@ -41,8 +41,8 @@ fn memory_is_not_committed_again_while_a_change_runs() {
     );
     let held = node.vm(101).balloon_mib + node.vm(102).balloon_mib;
     let log = log_of(&node, daemon);
-    // Subtract the node's own use and the reserve. A little of the node's use is page cache, which is available.
-    assert!(held <= (16 - 2 - 2) * 1024 + 308, "{held} MiB\n{log}");
+    // Subtract the node's own use and the reserve of a sixteenth. A little of the node's use is page cache, which is available.
+    assert!(held <= (16 - 2 - 1) * 1024 + 308, "{held} MiB\n{log}");
 }
 
 #[test]

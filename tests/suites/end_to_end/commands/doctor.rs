@@ -184,21 +184,37 @@ fn the_optional_preparation_names_each_vm_alone_because_a_selection_would_not_ge
 }
 
 #[test]
-fn doctor_warns_about_a_zfs_cache_that_counts_as_free_but_shrinks_slowly() {
-    let node = Node::with([Vm::new(101)]);
-    node.write_config(QUICK);
-    for directory in ["proc/spl/kstat/zfs", "sys/module/zfs/parameters"] {
-        std::fs::create_dir_all(node.path(directory)).unwrap();
-    }
-    for (gib, limit, warns) in [
-        (5_u64, "10000\n", true),
-        (5, "0\n", false),
-        (1, "10000\n", false),
-    ] {
-        let statistics = format!("size 4 {}\nc_min 4 {}\n", gib << 30, 1 << 30);
-        node.write("proc/spl/kstat/zfs/arcstats", &statistics);
-        node.write("sys/module/zfs/parameters/zfs_arc_shrinker_limit", limit);
-        let text = node.agent(["doctor"]).stdout;
-        assert_eq!(text.contains("of ZFS cache"), warns, "{text}");
-    }
+fn doctor_names_the_settings_of_zfs_and_khugepaged_only_on_a_node_that_needs_them() {
+    let vm = |id| {
+        Vm::new(id)
+            .without_hotplug()
+            .without("balloon")
+            .memory(8192)
+    };
+    let shape = |scenario: &mut crate::support::scenario::Scenario| {
+        scenario.node.memory_mib = 18 * 1024;
+        scenario.node.arc = Some(crate::support::scenario::Arc {
+            size_mib: 2048,
+            min_mib: 512,
+        });
+    };
+    let node = Node::shaped(shape, [vm(101), vm(102).stopped()]);
+    std::fs::create_dir_all(node.path("sys/module/zfs/parameters")).unwrap();
+    let limit = "sys/module/zfs/parameters/zfs_arc_shrinker_limit";
+    node.write(limit, "10000\n");
+    node.write_config("");
+    let daemon = node.daemon();
+    daemon.eventually("the node has a limit", |state| {
+        state["host"]["room"]["overcommit"].is_object()
+    });
+    let warnings = || {
+        let text = node.agent(["doctor"]).stdout + &node.agent(["status"]).stdout;
+        ["zfs_arc_shrinker_limit", "max_ptes_none", "safe up to"].map(|word| text.contains(word))
+    };
+    assert_eq!(warnings(), [false; 3]);
+
+    node.qm(["start", "102"]).succeeded();
+    crate::support::eventually("the node is overcommitted", || warnings() == [true; 3]);
+    node.write(limit, "0\n");
+    assert_eq!(warnings(), [false, true, true]);
 }

@@ -15,9 +15,16 @@ fn overcommitted() -> (Node, Daemon) {
         let plain = Vm::new(id).set("hotplug", "cpu").without("balloon");
         plain.memory(OWN).uses_memory(300.0)
     };
-    let node = Node::shaped(|it| it.node.memory_mib = 15 * 1024, VMS.map(vm));
+    let node = Node::shaped(
+        |it| {
+            it.node.memory_mib = 15 * 1024;
+            it.node.max_ptes_none = 0;
+        },
+        VMS.map(vm),
+    );
     node.write_config(
         "check_interval: 1s
+host: {reserve_memory: 2GiB}
 profiles:
   default: {shrink: always, watch_first: 0s, cooldown: {up: 1s, down: 1s}, memory: {max: 2GiB}}
 ",

@@ -98,7 +98,10 @@ fn explain_begins_with_the_reclaimed_memory_and_status_cuts_nothing() {
         vm.cores(1).memory(4096).uses_memory(300.0)
     };
     let node = Node::shaped(small, [101, 102].map(idle));
-    node.write_config("profiles: {default: {watch_first: 0s, cooldown: {down: 1s}}}\n");
+    node.write_config(&format!(
+        "profiles: {{default: {{watch_first: 0s, cooldown: {{down: 1s}}}}}}\n{}",
+        crate::support::LARGE_RESERVE
+    ));
     let _daemon = node.daemon();
     eventually("explain names the cause", || {
         let text = run(&node, "explain 101").stdout;
