@@ -70,7 +70,8 @@ profiles:
 
     memory:
       # The memory that stays free above the need after each change, in percent of the need. It is at least 512 MiB, or
-      # a 64th of the need if that is more: a guest uses it before the agent can react.
+      # a 64th of the need if that is more: a guest uses it before the agent can react. A guest below 2 GiB keeps a
+      # quarter of its size.
       headroom: 15%
       # threshold: the VM grows when usage is above this percentage of the allocation. Page cache does not count as usage.
       high: 85%
@@ -257,7 +258,7 @@ vms:
     cpu: {max: 16}
 
 # The limits of the node. A VM grows only while the node stays within these limits. Up to its configured
-# memory, only reserve_memory applies. A VM can always shrink.
+# memory, only reserve_memory applies, and it always gets its configured cores. A VM can always shrink.
 host:
   # The maximum CPU usage of all processes of the node. An efficiency core of a hybrid CPU counts for a fraction of a
   # performance core.
@@ -268,6 +269,7 @@ host:
   # a cpulimit counts with that limit, and containers do not count. max_cpu limits the usage instead.
   cpu_overcommit: unlimited
   # The memory that stays available on the node. The agent reclaims unused memory before the node reaches this reserve.
+  # Unless you set it, a node below 32 GiB keeps only a sixteenth of its memory.
   reserve_memory: 2GiB
   # The maximum ratio of the allocated memory of all VMs to the memory within max_memory and reserve_memory, such as
   # 1 or 1.5, or unlimited. Allocated memory counts also if the VM does not use it yet. Above 1, the node can run out of memory when
