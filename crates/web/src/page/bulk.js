@@ -7,7 +7,7 @@ import {Choice, Loading} from './controls.js';
 import {NAMES, RESOURCES, UNITS} from './data.js';
 import {ask} from './live.js';
 import {Failure, amount, sentence} from './show.js';
-import {GROW, SET_SIZE, UNDO_SIZE, isTight, release, unprepare} from './sizing.js';
+import {GROW, SET_SIZE, UNDO_SIZE, isTight, release} from './sizing.js';
 /** @import {Action, Step} from './batch.js' */
 /** @import {FieldEvent, Guest, Schemas} from './types.js' */
 
@@ -71,7 +71,7 @@ const ACTIONS = {
       const changes = RESOURCES.filter((name) => guest[name].configured !== guest[name].has).map(
         (name) => `${NAMES[name]} ${amount(UNITS[name], guest[name].has)} → ${amount(UNITS[name], guest[name].configured)}`,
       );
-      const run = async () => release(guest, input.unprepare && ACTIONS.prepare.suits(guest) ? await unprepare(guest) : undefined);
+      const run = () => release(guest, Boolean(input.unprepare) && ACTIONS.prepare.suits(guest));
       return {kind: 'info', text: sentence(changes.join(', ') || 'keeps its size'), run};
     },
   },

@@ -99,25 +99,31 @@ function plannedGrowth({reach: all}) {
 }
 
 /** Takes back what `prepare` has changed, and says so. @param {Guest} guest */
-export async function unprepare(guest) {
+async function unprepare(guest) {
   /** @type {Schemas['prepare']} */
   const {undone, warnings} = await send(guest, 'prepare', {undo: true});
   const {restored = [], kept = []} = undone ?? {};
   return {restored, remarks: [...(kept.length ? [`changed by somebody else, and kept: ${kept.join(', ')}`] : []), ...warnings]};
 }
 
-/** Stops managing the guest. @param {Guest} guest @param {Awaited<ReturnType<typeof unprepare>>} [unprepared] @returns {Promise<Step>} */
-export async function release(guest, {restored, remarks} = {restored: [], remarks: []}) {
+/**
+ * Stops managing the guest. The undo of `prepare` comes last, because Proxmox VE refuses a balloon above the memory that it leaves pending.
+ * @param {Guest} guest @returns {Promise<Step>}
+ */
+export async function release(guest, undoesPrepare = false) {
   /** @type {Schemas['released'] | {waits: string}} */
   const done = await send(guest, 'release');
-  const all = [...remarks, ...('waits' in done ? [`the release waits: ${done.waits}`] : [...done.attention, ...(done.notes ?? [])])];
+  const {restored, remarks} = undoesPrepare ? await unprepare(guest) : {restored: [], remarks: []};
+  // The notes are about a preparation that stays.
+  const ofRelease = 'waits' in done ? [`the release waits: ${done.waits}`] : [...done.attention, ...(undoesPrepare ? [] : done.notes ?? [])];
+  const all = [...remarks, ...ofRelease];
   return {kind: all.length ? 'warn' : 'good', text: sentences(!('waits' in done) && 'released', restored.length && `restored: ${restored.join(', ')}`, ...all)};
 }
 
 /** Undoes `done`, the answer to a request with the limits `limits`. @param {Guest} guest @param {Schemas['manage']} done @param {{cpu_method?: string}} limits @returns {Promise<Step>} */
 async function undoGrow(guest, {command, preparation, earlier_limits: earlier}, limits) {
+  if (command) return release(guest, Boolean(preparation?.done));
   const unprepared = preparation?.done ? await unprepare(guest) : undefined;
-  if (command) return release(guest, unprepared);
   const ranges = Object.fromEntries(RESOURCES.filter((resource) => resource in limits).map((resource) => [resource, earlier?.[resource] ?? {}]));
   await send(guest, 'manage', {...ranges, cpu_method: limits.cpu_method && (earlier?.cpu_method ?? 'auto')});
   return {kind: unprepared?.remarks.length ? 'warn' : 'good', text: sentences('has its earlier maximum again', ...(unprepared?.remarks ?? []))};
