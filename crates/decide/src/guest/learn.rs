@@ -16,6 +16,7 @@ use super::{Evaluation, watchdog};
 use crate::gates;
 use crate::learned::{Learned, ResourceLearned};
 use crate::policy::{self, Observation, Policy, Want, program};
+use crate::tuning::SMALL_JOB;
 use crate::usage::Usage;
 
 /// The result of this step for a resource that has a method.
@@ -197,7 +198,16 @@ impl Evaluation<'_> {
         state
             .advance
             .take_if(|_| size.is_none() && advance.ends(vm.kind()) <= self.now);
-        Some((size?, advance.ends(vm.kind())))
+        let size = size?;
+        let advance = state.advance.as_mut()?;
+        // Without the advance, the present rise would get another one.
+        let ahead = state.rise.ahead();
+        if ahead >= SMALL_JOB.into()
+            && measure::current_usage(vm, method.method) + free + ahead > size
+        {
+            advance.prolong(self.now);
+        }
+        Some((size, advance.ends(vm.kind())))
     }
 
     /// Gives the measurements to the policy of the VM. Returns its answer, [`Measurement::peak_size`], and the next question

@@ -14,7 +14,7 @@ pub(crate) struct Advance {
     pub(crate) from: Size,
     /// The highest need since then.
     pub(crate) peak: Size,
-    /// The last scale-up, or the last clear step of the peak.
+    /// The last scale-up, clear step of the peak, or rise that would have caused another scale-up.
     at: Moment,
 }
 
@@ -54,6 +54,11 @@ impl Advance {
             at,
             ..self
         })
+    }
+
+    /// Lets the rise go on at `now`, although it has no new peak.
+    pub(crate) fn prolong(&mut self, now: Moment) {
+        self.at = now;
     }
 
     /// The time at which the rise counts as ended, unless it goes on.
