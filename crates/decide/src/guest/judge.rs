@@ -172,6 +172,15 @@ impl Evaluation<'_> {
                     under_pressure || matches!(reason.cause(), Reason::OutsideLimits { .. });
                 proposal.target = Some((method.clone(), to));
                 if method.grows_to(to) {
+                    // A grown VM that wants still more must not keep its memory while the node runs out.
+                    if self.node.is_running_out
+                        && method.method.moves_balloon()
+                        && method.shrinks_to(method.configured_size(vm))
+                    {
+                        proposal.adjustment_if_refused = self
+                            .adjustment(vm, &method, &range, &sizes, learned)
+                            .map(Box::new);
+                    }
                     let size = resting_size
                         .filter(|_| method.method.moves_balloon())
                         .or(from_spare);

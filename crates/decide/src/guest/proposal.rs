@@ -56,6 +56,8 @@ pub(crate) struct Proposal {
     pub(crate) resting_size: Option<Size>,
     /// How far the agent may move the guest to balance the node.
     pub(crate) adjustment: Option<Adjustment>,
+    /// The adjustment if the node refuses the whole scale-up.
+    pub(crate) adjustment_if_refused: Option<Box<Adjustment>>,
     /// The time of the reading, if this reading calls for a shrink.
     pub(crate) low_reading: Option<Moment>,
     /// The time of the reading, if this reading allows reclaiming from the VM.
@@ -135,6 +137,7 @@ impl Proposal {
             deflatable: Size::ZERO,
             resting_size: None,
             adjustment: None,
+            adjustment_if_refused: None,
             low_reading: None,
             reclaimable_reading: None,
             question: None,
@@ -233,7 +236,12 @@ impl Proposal {
         let earlier = self.part(request.demand).0;
         let granted = match grant {
             Err(reason) if earlier == Size::ZERO => {
-                (self.refused, self.target, self.adjustment) = (Some(request), None, None);
+                self.refused = Some(request);
+                self.target = None;
+                self.adjustment = self
+                    .adjustment_if_refused
+                    .take()
+                    .map(|adjustment| *adjustment);
                 self.verdict.reason = reason;
                 return;
             }
