@@ -242,6 +242,7 @@ fn release_many(
 ) -> CommandResult {
     let node = vm_autoscale_pve::node_name(layout)?;
     let mut guests = block_on(offline::managed_or_changed(layout))??;
+    let to_release = Vec::from_iter(guests.iter().map(|(vm, ..)| *vm));
     if args.undo_prepare {
         for vm in preparation::prepared_vms(layout, &node)? {
             if guests.iter().all(|(known, ..)| *known != vm) {
@@ -309,6 +310,9 @@ fn release_many(
                 print_stderr(failure.message);
                 summary.unfinished.push(vm);
             }
+            Err(_) if to_release.contains(&vm) && is_released_meanwhile(layout, vm) => {
+                summary.unmanaged += 1;
+            }
             Err(failure) => {
                 // Without an agent, all guests fail for the same reason.
                 if summary.failed.is_empty() || offline.is_some() || !agent::is_absent(layout) {
@@ -331,6 +335,12 @@ fn release_many(
         ));
     }
     Ok(summary.exit(shown))
+}
+
+/// Whether `vm` needs no release any more. An earlier release can end while this command runs, and the agent then refuses another.
+fn is_released_meanwhile(layout: &Layout, vm: VmId) -> bool {
+    let guests = block_on(offline::managed_or_changed(layout));
+    matches!(guests, Ok(Ok(guests)) if guests.iter().all(|(other, ..)| *other != vm))
 }
 
 /// Requests the release of a VM from the agent of the VM's node.
