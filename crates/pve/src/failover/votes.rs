@@ -46,6 +46,7 @@ impl Votes {
         };
         let (mut open, mut values) = (Vec::new(), BTreeMap::new());
         let mut online = BTreeMap::<u32, &NodeName>::new();
+        let mut unknown_keys = Vec::new();
         for line in text
             .lines()
             .map(str::trim)
@@ -57,9 +58,7 @@ impl Votes {
                 if let ["quorum", within @ ..] = &open[..]
                     && !is_known(within, key.trim(), value.trim())
                 {
-                    votes
-                        .not_understood
-                        .push(super::not_understood(key.trim(), "corosync.conf"));
+                    unknown_keys.push(key.trim());
                 }
                 values.insert((open.last().copied(), key.trim()), value.trim());
             } else if line == "}" && open.pop() == Some("node") {
@@ -97,12 +96,18 @@ impl Votes {
                 .nodes
                 .insert(node.to_string(), votes.of(node).saturating_add(1));
         }
-        votes.needed = match value("quorum", "two_node") {
-            Some("1") if members.len() == 2 && !breaks_ties => 1,
-            _ => (of_nodes.saturating_add(of_device) / 2 + 1)
-                .saturating_sub(of_device)
-                .max(1),
-        };
+        let is_two_node =
+            value("quorum", "two_node") == Some("1") && members.len() == 2 && !breaks_ties;
+        if is_two_node {
+            // One vote is then a quorum, however many are expected (votequorum.c: calculate_quorum).
+            votes.needed = 1;
+            unknown_keys.retain(|key| *key != "expected_votes");
+        } else {
+            let majority = of_nodes.saturating_add(of_device) / 2 + 1;
+            votes.needed = majority.saturating_sub(of_device).max(1);
+        }
+        let sentence = |key| super::not_understood(key, "corosync.conf");
+        votes.not_understood = unknown_keys.into_iter().map(sentence).collect();
         votes
     }
 }
@@ -159,6 +164,14 @@ mod tests {
             assert_eq!(["pve1", "pve2"].map(survives), expected, "{option}");
             assert_eq!(votes.not_understood, [""; 0]);
         }
+    }
+
+    #[test]
+    fn expected_votes_make_no_difference_only_beside_two_node() {
+        let text = "quorum {\n expected_votes: 1\n two_node: 1\n}\n";
+        assert_eq!(votes(2, text).needed, 1);
+        assert_eq!(votes(2, text).not_understood.len(), 0);
+        assert_eq!(votes(3, text).not_understood.len(), 1);
     }
 
     #[test]
