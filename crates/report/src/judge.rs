@@ -19,7 +19,7 @@ use vm_autoscale_model::{GuestKind, Mib, Moment, Resource, is_worth_a_cut, least
 const HOUR: Duration = Duration::from_secs(3600);
 /// A shorter past can lack the daily peak.
 const DAY: Duration = Duration::from_secs(86_400);
-/// A shorter past says no more than the present reading.
+/// A shorter past says no more than the present reading, apart from its peak of memory.
 const LEAST_PAST: Duration = Duration::from_secs(600);
 /// A guest is starved if it is full for this fraction of the time, half an hour a day. A boot or an upgrade is shorter.
 const STARVED_FRACTION: f64 = 0.02;
@@ -88,7 +88,8 @@ impl Observed<'_> {
     /// The verdict and the advice.
     pub(crate) fn judge(mut self) -> ResourceNeed {
         if self.past.length() < LEAST_PAST {
-            self.past.spans.clear();
+            let peaks = self.past.spans.drain(..).map(|span| span.peak);
+            self.past.recorded_peak = peaks.chain(self.past.recorded_peak).reduce(f64::max);
         }
         self.end_remedied_pressure_events();
         let (Sizes { has, own, .. }, length) = (self.sizes, self.past.length());

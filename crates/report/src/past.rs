@@ -31,7 +31,7 @@ pub(crate) struct Past {
     pub(crate) earlier: Vec<DailyPeak>,
     /// The pressure events.
     pub(crate) pressure_events: Vec<PressureEvent>,
-    /// The most memory of a container in the records.
+    /// The most memory outside of the spans: that of a container in the records, or that of a past too short to be judged.
     pub(crate) recorded_peak: Option<f64>,
     /// The last maximum that the agent had for the guest, and the time since which it has had it.
     pub(crate) maximum: Option<(Moment, f64)>,

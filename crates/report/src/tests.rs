@@ -335,7 +335,7 @@ fn the_size_suits_the_other_options_and_the_node() {
 }
 
 #[test]
-fn a_nearly_full_container_is_offered_capacity() {
+fn a_nearly_full_container_is_offered_more_memory() {
     let guest = case("cores: 2\nmemory: 2048\nrootfs: local:1\n", 0.5, 1900).assess();
     assert_eq!(guest.verdict, Fits);
     assert_eq!(

@@ -134,6 +134,15 @@ fn a_vm_is_full_at_the_memory_that_auto_ballooning_leaves_it() {
 }
 
 #[test]
+fn a_peak_of_memory_counts_within_the_first_minutes() {
+    let mut case = case(PLAIN, 0.5, 400);
+    case.memory.drain(..case.memory.len() - 1);
+    case.memory[0].length /= 5;
+    case.memory[0].peak = 3600.0;
+    assert_eq!(case.assess().memory.peak, Some(3600.0));
+}
+
+#[test]
 fn the_recorded_peak_of_a_container_is_a_floor() {
     let mut case = case(CONTAINER, 0.5, 400);
     assert_eq!(case.assess().memory.least, Some(640.0));

@@ -18,7 +18,7 @@ fn records(quarters: std::ops::Range<u32>, cpus: f64) -> Vec<CpuRecord> {
 }
 
 #[test]
-fn the_records_end_at_a_pressure_event_of_another_guest() {
+fn the_records_end_at_a_trace_of_another_guest() {
     let stopped = records(40..60, 4.0).into_iter();
     let stopped = Vec::from_iter(stopped.map(|it| CpuRecord { runs: false, ..it }));
     let around =
