@@ -146,7 +146,8 @@ impl Onliner {
                     if let Some(visits) = lock(&self.allowed).get_mut(&vm)
                         && !std::mem::replace(&mut visits.has_failed, true)
                     {
-                        tracing::info!("VM {vm}: cannot bring {resource} online: {why}");
+                        // A busy guest can carry the request out, and answer too late.
+                        tracing::info!("VM {vm}: new {resource} may still be offline: {why}");
                     }
                 }
             }

@@ -50,7 +50,9 @@ pub enum GuestAgentError {
     #[error("the guest agent cannot be reached: {0}")]
     Unreachable(String),
     /// This visit or a recent one timed out.
-    #[error("the guest agent does not answer; check that qemu-guest-agent runs in the guest")]
+    #[error(
+        "the guest agent has not answered in time; if that goes on, check that qemu-guest-agent runs in the guest"
+    )]
     Silent,
     /// A command is disabled.
     #[error(
