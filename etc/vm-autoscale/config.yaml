@@ -1,8 +1,17 @@
 # vm-autoscale: settings of this node. An empty file is valid: every key has a default.
 # All keys with their meaning: man vm-autoscale.yaml, /usr/share/doc/vm-autoscale/examples/config.yaml
 # After an edit: vm-autoscale check-config && systemctl reload vm-autoscale
+#
+# To let a VM grow, remove the "#" from the last six lines, and write its VMID in place of 117. Reload, and run `qm reboot 117`
+# once. `journalctl -u vm-autoscale` says what the VM can reach, and shows each change.
 
-# A VM with this tag is managed, every other one is left alone. Without limits of your own, a VM never gets more than
+# A VM with this tag or in select.vms is managed, every other one is left alone. Without limits of your own, a VM never gets more than
 # its own configuration says (sockets x cores, memory).
 select:
   tags: [autoscale]
+#  vms: [117]
+#vms:
+#  117:
+#    prepare: true          # set the VM options that the maximums need
+#    cpu: {max: 400%}       # or a range: {min: 2, max: 8}
+#    memory: {max: 200%}    # or {min: 2GiB, max: 16GiB}

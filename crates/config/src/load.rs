@@ -18,9 +18,9 @@ use vm_autoscale_model::Settings;
 /// The maximum size of a file. A thousand VMs with a section each need a tenth of it.
 pub const SIZE_MAX: u64 = 1 << 20;
 
-/// The end of the file that the package ships. That file can never change, because dpkg would then prompt everybody who has
-/// edited it. While these lines are as shipped, the cluster's `select.tags` adds to its tag: 0.3.0 used only the node's
-/// list, and 0.4.0 only the cluster's, so neither of them may lose a guest.
+/// The selection in the file that the package installs, the same in every release. While these lines are as shipped, the
+/// cluster's `select.tags` adds to its tag: 0.3.0 used only the node's list, and 0.4.0 only the cluster's, so neither of them
+/// may lose a guest.
 const SHIPPED_SELECTION: &str =
     "# its own configuration says (sockets x cores, memory).\nselect:\n  tags: [autoscale]\n";
 
@@ -229,6 +229,19 @@ mod tests {
             section.finish();
             Self
         }
+    }
+
+    #[test]
+    fn the_example_in_the_shipped_file_is_that_of_the_readme_and_loads() {
+        let (start, example) = SHIPPED.split_once(SHIPPED_SELECTION).unwrap();
+        let example = example.replace("\n#", "\n").replacen('#', "", 1);
+        assert!(include_str!("../../../README.md").contains(&format!("select:\n{example}```")));
+        let text = format!("{start}{SHIPPED_SELECTION}{example}");
+        let read = read_over::<NoChannels>(text.as_bytes(), Path::new("node.yaml"), None).unwrap();
+        assert_eq!(
+            (read.warnings.len(), read.settings.select.vms.len()),
+            (0, 1)
+        );
     }
 
     #[test]

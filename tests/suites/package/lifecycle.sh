@@ -2,16 +2,10 @@
 # Checks the files after install, upgrade, remove, reinstall and purge, in a root where no systemd runs.
 source "$(dirname "$0")/lib.sh"
 
-# The shipped configuration never changes. dpkg asks about a conffile that both sides changed; if no user can answer
-# (unattended-upgrades), the upgrade fails and leaves the package half-configured. New defaults go into the binary, new
-# explanations into the example. (Changed once, before the first release: the file no longer names limits, which cut
-# large VMs.)
-CONFFILE_SHA256=88185bdabc96b00550bda9d6540cddb2dceceaaec22ec76085e5ce95d50e8367
-
 install_new() { in_root apt-get install -qy /packages/new.deb; }
 install_old() { in_root apt-get install -qy /packages/old.deb; }
 
-edit_conffile() { echo "check_interval: 7s" >>"$root/etc/vm-autoscale/config.yaml"; }
+edit_config() { echo "check_interval: 7s" >>"$root/etc/vm-autoscale/config.yaml"; }
 
 # A node's /etc/pve, as far as the maintainer scripts look at it.
 pretend_proxmox() {
@@ -41,8 +35,30 @@ it_puts_each_file_where_it_belongs_with_its_mode_and_owner() {
   same "$(stat -c '%a %U:%G' "$root/etc/vm-autoscale")" "750 root:root"
 }
 
-it_ships_a_configuration_that_never_changes() {
-  dpkg-deb --fsys-tarfile "$DEB" | tar -xO ./etc/vm-autoscale/config.yaml | sha256sum | says "^$CONFFILE_SHA256 "
+it_installs_the_configuration_for_root_only_unless_there_is_one() {
+  install_new
+  cmp "$root/etc/vm-autoscale/config.yaml" "$here/../../../etc/vm-autoscale/config.yaml"
+  same "$(stat -c '%a %U:%G' "$root/etc/vm-autoscale/config.yaml")" "640 root:root"
+  in_root apt-get purge -qy vm-autoscale
+  mkdir "$root/etc/vm-autoscale"
+  edit_config
+  install_new
+  same "$(cat "$root/etc/vm-autoscale/config.yaml")" "check_interval: 7s"
+}
+
+# Up to 0.4.0, the configuration was a conffile.
+it_keeps_the_conffile_of_an_earlier_release_without_a_question() {
+  dpkg-deb -R "$OLD_DEB" "$work/earlier"
+  install -D /dev/stdin "$work/earlier/etc/vm-autoscale/config.yaml" <<<'select: {tags: [autoscale]}'
+  echo /etc/vm-autoscale/config.yaml >"$work/earlier/DEBIAN/conffiles"
+  dpkg-deb --root-owner-group -Znone -b "$work/earlier" "$root/earlier.deb"
+  in_root apt-get install -qy /earlier.deb
+  edit_config
+  install_new
+  same "$(status_of_package)" installed
+  same "$(cat "$root/etc/vm-autoscale/config.yaml")" $'select: {tags: [autoscale]}\ncheck_interval: 7s'
+  in_root apt-get purge -qy vm-autoscale
+  gone etc/vm-autoscale
 }
 
 it_ships_no_part_of_the_simulated_node() {
@@ -75,7 +91,7 @@ it_says_why_it_cannot_run_without_proxmox() {
 
 it_keeps_an_edited_configuration_over_an_upgrade_that_nobody_watches() {
   install_old
-  edit_conffile
+  edit_config
   chmod 600 "$root/etc/vm-autoscale/config.yaml"
   chmod 755 "$root/etc/vm-autoscale"
   install_new
@@ -86,7 +102,7 @@ it_keeps_an_edited_configuration_over_an_upgrade_that_nobody_watches() {
 
 it_keeps_configuration_and_history_when_it_is_removed_and_has_them_again_afterwards() {
   install_new
-  edit_conffile
+  edit_config
   mkdir -p "$root/var/lib/vm-autoscale"
   touch "$root/var/lib/vm-autoscale/memory.json"
   in_root apt-get remove -qy vm-autoscale
@@ -134,7 +150,7 @@ it_says_nothing_of_guests_when_it_is_upgraded() {
 
 it_leaves_nothing_behind_when_it_is_purged() {
   install_new
-  edit_conffile
+  edit_config
   mkdir -p "$root/var/lib/vm-autoscale"
   echo secret >"$root/etc/vm-autoscale/gotify.token"
   in_root apt-get purge -qy vm-autoscale
