@@ -43,12 +43,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     // The state of an agent that has stopped deciding can lack a managed VM, so that case gets a warning.
     let Some(vm) = state.vm(id) else {
         let kind = etc_pve::kind(layout, id);
-        let mut why = format!(
-            "{kind} {id} is not managed on this node; opt it in: `vm-autoscale manage {id}`"
-        );
-        if let Some(tag) = manage::unknown_profile_of(layout, id) {
-            why += &format!("; {tag}");
-        }
+        let why = format!("{kind} {id} {}", manage::why_unmanaged(layout, id));
         let Some(warning) = inactivity_reason(&state, now) else {
             return Err(why.into());
         };

@@ -22,7 +22,7 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
     AdminLimits, Bound, Cores, CpuMethod, Gap, Mib, RequestedLimits, Resource, VmId,
 };
-use vm_autoscale_pve::{VmConfig, VmList, pmxcfs};
+use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs};
 
 #[derive(Debug, clap::Args)]
 #[group(skip)]
@@ -192,17 +192,25 @@ fn stored_limits(layout: &Layout, guest: &SelectedGuest) -> Result<AdminLimits, 
     etc_pve::with_deadline(read)?
 }
 
-/// The message about a tag of `vm` that names an unknown profile; `None` without such a tag or a readable configuration.
-pub(super) fn unknown_profile_of(layout: &Layout, vm: VmId) -> Option<String> {
-    etc_pve::check_answers(layout).ok()?;
-    let layout = layout.clone();
+/// The end of a sentence about the unmanaged guest `vm`: its exclusion, or how to opt it in.
+pub(super) fn why_unmanaged(layout: &Layout, vm: VmId) -> String {
+    let opt_in = format!("is not managed on this node; opt it in: `vm-autoscale manage {vm}`");
+    let (root, advice) = (layout.clone(), opt_in.clone());
     let read = move || {
-        let (settings, list) = (
-            read_active_settings(&layout).ok()?,
-            VmList::read(&layout).ok()?,
-        );
-        let text = pmxcfs::read_vm_config(&layout, &list.get(vm)?.node, vm).ok()??;
-        unknown_profile(&settings, &VmConfig::parse(&text).tags)
+        let settings = read_active_settings(&root).ok()?;
+        let list = VmList::read(&root).ok()?;
+        let text = pmxcfs::read_vm_config(&root, &list.get(vm)?.node, vm).ok()??;
+        let config = VmConfig::parse(&text);
+        let datacenter = Datacenter::read(&root).ok()?;
+        if let Some(exclusion) = settings.exclusion(&datacenter.candidate(vm, &config)) {
+            return Some(format!(
+                "is excluded, because {exclusion}; `vm-autoscale doctor {vm}` shows whether it has its configured size"
+            ));
+        }
+        unknown_profile(&settings, &config.tags).map(|tag| format!("{advice}; {tag}"))
     };
-    etc_pve::with_deadline(read).ok()?
+    let found = etc_pve::check_answers(layout)
+        .ok()
+        .and_then(|()| etc_pve::with_deadline(read).ok()?);
+    found.unwrap_or(opt_in)
 }

@@ -63,7 +63,7 @@ use vm_autoscale_notify as notify;
 
 use output::OutputFormat;
 use printing::{ended, fail, print, print_stderr, print_wrapped, show, write};
-pub use table::for_terminal;
+pub use table::{for_terminal, wrapped};
 
 /// The exit code of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

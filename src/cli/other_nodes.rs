@@ -27,7 +27,7 @@ use vm_autoscale_host::file::{LIST_MAX, read_text_up_to};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{NodeName, Power, VmId};
 use vm_autoscale_pve::nodes::guest_power;
-use vm_autoscale_pve::ssh::{self, NoAnswer, RemoteOutput, Request};
+use vm_autoscale_pve::ssh::{self, NoAnswer, Progress, RemoteOutput, Request};
 use vm_autoscale_pve::{Members, VmConfig, VmList, pmxcfs};
 use words::{is_given, options};
 
@@ -170,7 +170,7 @@ impl<'a> Order<'a> {
 
     /// The message about a node without an answer.
     fn unanswered(&self, node: &NodeName, none: &NoAnswer) -> String {
-        let effect = match (self.changes, none.may_have_run) {
+        let effect = match (self.changes, none.progress == Progress::MayHaveRun) {
             (false, _) => "",
             (true, true) => {
                 "; the command may have taken effect there: see `vm-autoscale history` for its guests"
@@ -365,10 +365,7 @@ async fn run(
                     None => answer,
                 }
             }
-            None => Err(NoAnswer {
-                why: "it is not a member of the cluster".to_owned(),
-                may_have_run: false,
-            }),
+            None => Err(NoAnswer::not_run("it is not a member of the cluster")),
         }
     };
     ssh::wait_for(&node, within, print_stderr, Box::pin(answer)).await
@@ -380,7 +377,7 @@ fn for_older_version(request: &Request, refusal: &NoAnswer) -> Option<Request> {
     let mut older = request.clone();
     older.words.remove(all);
     let is_doctor = older.words.get(1)? == "doctor";
-    (is_doctor && refusal.why.contains("does not know this command")).then_some(older)
+    (is_doctor && refusal.progress == Progress::UnknownCommand).then_some(older)
 }
 
 /// The nodes and the guests of the cluster.

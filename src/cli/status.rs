@@ -9,7 +9,7 @@ use anstyle::{AnsiColor, Style};
 
 use super::output::OutputFormat;
 use super::prepare::text::command_for_each;
-use super::table::{Cell, Table, terminal_width};
+use super::table::{Cell, Table, width_of_terminal};
 use super::words::{self, Tone};
 use super::{
     CommandResult, Exit, Failure, agent, ended, print_stderr, samples, sleep, status_agent,
@@ -17,11 +17,11 @@ use super::{
 };
 use crate::diagnose::{holds, inactivity_reason};
 use vm_autoscale_cluster::pause;
-use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::{NodeMemory, clock};
 use vm_autoscale_model::present::{counted, span};
 use vm_autoscale_model::{
-    ChangeResult, GuestKind, MemoryCapacity, Mib, Moment, Problem, Viewer, VmId,
+    ChangeResult, GuestKind, MemoryCapacity, Mib, Moment, Outcome, Problem, Viewer, VmId,
 };
 use vm_autoscale_record::{ReducedCopy, State, VmState};
 
@@ -31,6 +31,8 @@ pub(super) use next_step::unmet_need;
 const WIDE: usize = 180;
 /// From this number of columns on, the table has the maximums and the last change.
 const MEDIUM: usize = 110;
+/// The width of the table in a pipe or a file, which is usually read on a terminal later.
+const WITHOUT_TERMINAL: usize = 100;
 /// The longest name in a table that is not wide.
 const NAME: usize = 16;
 
@@ -85,13 +87,23 @@ pub(super) fn print(state: &State, layout: &Layout, format: OutputFormat) -> Exi
 
 fn write_screen(state: &State, layout: &Layout, format: OutputFormat) -> io::Result<()> {
     write(format, state, || {
-        let width = terminal_width();
+        let width = width_of_terminal().unwrap_or(WITHOUT_TERMINAL);
         let last_day = match width {
             WIDE.. => samples::last_day(layout, state),
             _ => LastDay::new(),
         };
-        screen(state, clock::now(), width, &last_day)
+        let mut text = screen(state, clock::now(), width, &last_day);
+        text.extend(merged_by_ksm(layout));
+        text
     })
+}
+
+/// The line about KSM, if it saves enough to explain why the agent counts less free memory than the node shows.
+fn merged_by_ksm(layout: &Layout) -> Option<String> {
+    let merged = NodeMemory::merged(&layout.sys()).filter(|merged| *merged >= Mib::gib(1))?;
+    Some(format!(
+        "KSM saves {merged}. That memory counts as committed, because a write separates the pages again.\n"
+    ))
 }
 
 /// Whether there is a warning, or a VM needs more than its limit. Conditions that last only seconds do not count.
@@ -378,9 +390,9 @@ fn medium_table(state: &State, now: Moment) -> Table {
     for vm in own_guests(state) {
         let changed = newest(vm).map_or(Cell::from("-"), |done| {
             let ago = span(now.since(done.at));
-            let text = match done.outcome.word() {
-                "applied" => format!("{ago} ago"),
-                word => format!("{word} {ago} ago"),
+            let text = match &done.outcome {
+                Outcome::Applied => format!("{ago} ago"),
+                other => format!("{} {ago} ago", other.word()),
             };
             Cell::new(text, style(tone_of(done)))
         });
@@ -419,7 +431,8 @@ fn wide_table(state: &State, now: Moment, last_day: &LastDay) -> Table {
         ("METHOD", 12),
         ("LAST CHANGE", 44),
         ("NEXT STEP", usize::MAX),
-    ]);
+    ])
+    .keep_last();
     for vm in own_guests(state) {
         let mut cells: Vec<Cell> = vec![
             vm.kind.number(vm.vmid).into(),
@@ -456,9 +469,9 @@ fn newest(vm: &VmState) -> Option<&ChangeResult> {
 
 /// The tone of a finished change.
 pub(super) fn tone_of(done: &ChangeResult) -> Tone {
-    match done.outcome.word() {
-        "applied" => Tone::Calm,
-        "partial" | "pending" => Tone::Waits,
+    match done.outcome {
+        Outcome::Applied => Tone::Calm,
+        Outcome::Partial(_) | Outcome::Pending(_) => Tone::Waits,
         _ => Tone::Stuck,
     }
 }

@@ -137,7 +137,7 @@ pub(super) fn cut(text: &str, most: usize) -> String {
 
 /// Wraps lines that are longer than `width` characters. The continuation is indented like the text after the label of
 /// the line.
-pub(super) fn wrapped(text: &str, width: usize) -> String {
+pub fn wrapped(text: &str, width: usize) -> String {
     text.lines().map(|line| wrap(line, width)).collect()
 }
 

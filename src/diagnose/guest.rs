@@ -233,14 +233,16 @@ pub(super) async fn examine(
              use select.exclude, or register the tag in the options of the datacenter"
         ));
     }
-    let state = GuestState {
+    let guest = GuestState {
         // An unmanaged guest is examined only on request, and then gets the same checks.
         is_managed: true,
         runs: found.running,
         doubts_dimms: scaling.settings.guest_agent == GuestAgentUse::Online,
     };
     // The checks of the node report a record that cannot be used.
-    if let Ok(mut next) = Aftermath::read(&files, node, vm, state).map(|it| it.next_start) {
+    if !reports_next_start(state, vm)
+        && let Ok(mut next) = Aftermath::read(&files, node, vm, guest).map(|it| it.next_start)
+    {
         // The advice has its own sentence about a VM that does not start.
         next.conflicts.retain(|it| {
             found.advice.start == Start::Starts || !matches!(it, Conflict::NoStart(_))
@@ -255,6 +257,11 @@ pub(super) async fn examine(
         scaling: Some(scaling),
         ..findings
     }
+}
+
+/// Whether the agent has the findings about the next start of `vm` as a problem. Its checks then report them.
+pub(super) fn reports_next_start(state: Option<&State>, vm: VmId) -> bool {
+    state.is_some_and(|state| state.has_problem(&vm_autoscale_model::Problem::NextStart(vm)))
 }
 
 /// The warning about a guest whose `options` are pending.

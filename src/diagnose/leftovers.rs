@@ -1,7 +1,7 @@
 //! Finds guests that still have sizes or pending changes from this program, although no agent will restore them: unmanaged
 //! guests, and clones that lack the notes of their source.
 
-use super::guest::{VmFindings, pending_warning};
+use super::guest::{VmFindings, pending_warning, reports_next_start};
 use super::opt_in::{profiles, tag_without_profile};
 use vm_autoscale_cluster::restore::{command, steps, steps_of_stopped};
 use vm_autoscale_cluster::{
@@ -16,6 +16,7 @@ use vm_autoscale_model::{
 use vm_autoscale_observe::reduced_balloon;
 use vm_autoscale_pve::container::ContainerRunState;
 use vm_autoscale_pve::{ContainerCgroup, QemuProcess, VmConfig, VmList, pmxcfs};
+use vm_autoscale_record::State;
 
 /// Adds the findings about the VMs of this node that are not `managed`, and returns notes about all VMs that can be copies or
 /// have a tag with an unknown profile. With `only`, just those about this VM.
@@ -24,6 +25,7 @@ pub(super) async fn add(
     layout: &Layout,
     node: &NodeName,
     settings: &Settings,
+    state: Option<&State>,
     (managed, only): (&[VmId], Option<VmId>),
 ) -> Vec<Finding> {
     let mut notes = Vec::new();
@@ -59,14 +61,17 @@ pub(super) async fn add(
                 .extend(leftover_balloon(layout, vm, &config).await.map(of_guest));
         }
         if !is_managed && only.is_none() {
-            let state = GuestState {
+            let guest = GuestState {
                 is_managed,
                 runs,
                 doubts_dimms: false,
             };
             // The checks of the node report a record that cannot be used.
-            let aftermath = Aftermath::read(&files, node, vm, state).unwrap_or_default();
-            let mut warnings = aftermath.next_start.sentences(vm);
+            let aftermath = Aftermath::read(&files, node, vm, guest).unwrap_or_default();
+            let mut warnings = Vec::new();
+            if !reports_next_start(state, vm) {
+                warnings = aftermath.next_start.sentences(vm);
+            }
             if aftermath.waits {
                 warnings.push(pending_warning(vm, config.kind(), &config.pending));
             }

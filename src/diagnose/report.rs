@@ -118,17 +118,19 @@ impl DoctorReport {
             );
         }
         let vms = (managed.as_slice(), only);
-        notes.extend(leftovers::add(&mut findings, layout, node, &settings, vms).await);
+        notes.extend(
+            leftovers::add(
+                &mut findings,
+                layout,
+                node,
+                &settings,
+                state.as_ref().ok(),
+                vms,
+            )
+            .await,
+        );
         for vm in &mut findings {
             vm.has_problem = troubled.contains(&vm.vmid);
-            // The agent can have reported the same finding as a problem.
-            let about = Subject::guest(vm.vmid);
-            let is_reported = |text: &str| {
-                checks
-                    .iter()
-                    .any(|it| it.about == about && it.message.contains(text))
-            };
-            vm.attention.retain(|finding| !is_reported(&finding.text));
         }
         Self {
             notes,

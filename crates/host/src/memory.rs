@@ -54,6 +54,13 @@ impl NodeMemory {
         }
     }
 
+    /// The memory that KSM saves by merging equal pages (admin-guide/mm/ksm.rst: pages_sharing); `None` without KSM.
+    pub fn merged(sys: &Path) -> Option<Mib> {
+        let text = read_text(&sys.join("kernel/mm/ksm/pages_sharing")).ok()?;
+        let pages: u64 = text.trim().parse().ok()?;
+        Some(Mib::from_bytes(pages.saturating_mul(4096)))
+    }
+
     /// The counters with these `names` in `vmstat`; `None` for each that the kernel does not report.
     pub fn counters<const N: usize>(proc: &Path, names: [&str; N]) -> [Option<u64>; N] {
         let text = read_text(&proc.join("vmstat")).unwrap_or_default();

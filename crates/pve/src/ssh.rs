@@ -67,22 +67,34 @@ pub struct RemoteOutput {
 pub struct NoAnswer {
     /// The reason in words.
     pub why: String,
-    /// Whether the command can have run, or still runs.
-    pub may_have_run: bool,
+    /// How far the command got.
+    pub progress: Progress,
+}
+
+/// How far a command without an answer got.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Progress {
+    /// It did not run.
+    NotRun,
+    /// It did not run, because the version on that node does not know the command or one of its options.
+    UnknownCommand,
+    /// It can have run, or still runs.
+    MayHaveRun,
 }
 
 impl NoAnswer {
-    fn not_run(why: impl AsRef<str>) -> Self {
+    /// The command was not sent, or did not start.
+    pub fn not_run(why: impl AsRef<str>) -> Self {
         Self {
             why: sanitize(why.as_ref(), WHY_MAX),
-            may_have_run: false,
+            progress: Progress::NotRun,
         }
     }
 
     /// The command was sent, and its end is unknown.
     pub fn lost(why: impl AsRef<str>) -> Self {
         Self {
-            may_have_run: true,
+            progress: Progress::MayHaveRun,
             ..Self::not_run(why)
         }
     }
@@ -270,16 +282,21 @@ fn answer(done: CommandOutput, within: Duration) -> Result<RemoteOutput, NoAnswe
                 stderr: stderr.to_owned(),
             });
         }
-        Termination::Exited(USAGE) => {
-            NoAnswer::not_run("its vm-autoscale does not know this command; upgrade it")
-        }
+        Termination::Exited(USAGE) => NoAnswer {
+            progress: Progress::UnknownCommand,
+            ..NoAnswer::not_run("its vm-autoscale does not know this command; upgrade it")
+        },
         Termination::Exited(127) => NoAnswer::not_run(
             "vm-autoscale is not installed there, or root's shell profile keeps it from running",
         ),
-        Termination::Exited(code) => NoAnswer {
-            may_have_run: has_begun || !BEFORE_LOGIN.iter().any(|it| stderr.contains(it)),
-            ..NoAnswer::lost(format!("{} (exit code {code})", last_line(stderr)).trim())
-        },
+        Termination::Exited(code) => {
+            let why = format!("{} (exit code {code})", last_line(stderr));
+            if !has_begun && BEFORE_LOGIN.iter().any(|it| stderr.contains(it)) {
+                NoAnswer::not_run(why.trim())
+            } else {
+                NoAnswer::lost(why.trim())
+            }
+        }
         Termination::SpawnFailed(why) => NoAnswer::not_run(format!("ssh cannot be run: {why}")),
         Termination::WaitFailed(why) => NoAnswer::lost(format!("the end of ssh is unknown: {why}")),
         Termination::TimedOut => NoAnswer::lost(format!("no answer within {} s", within.as_secs())),
@@ -348,16 +365,21 @@ mod tests {
         };
         let refused = "ssh: connect to host 192.0.2.2 port 22: No route to host\n";
         let reset = "Connection to 192.0.2.2 closed by remote host.\n";
-        for (end, stdout, stderr, may_have_run) in [
-            (Termination::Exited(255), "", refused, false),
-            (Termination::Exited(127), "", "", false),
-            (Termination::Exited(2), BEGIN, "", false),
-            (Termination::Exited(255), "", reset, true),
-            (Termination::Exited(255), BEGIN, refused, true),
-            (Termination::TimedOut, "", "", true),
+        for (end, stdout, stderr, progress) in [
+            (Termination::Exited(255), "", refused, Progress::NotRun),
+            (Termination::Exited(127), "", "", Progress::NotRun),
+            (Termination::Exited(2), BEGIN, "", Progress::UnknownCommand),
+            (Termination::Exited(255), "", reset, Progress::MayHaveRun),
+            (
+                Termination::Exited(255),
+                BEGIN,
+                refused,
+                Progress::MayHaveRun,
+            ),
+            (Termination::TimedOut, "", "", Progress::MayHaveRun),
         ] {
             let none = ended(end, stdout, stderr).unwrap_err();
-            assert_eq!(none.may_have_run, may_have_run, "{none:?}");
+            assert_eq!(none.progress, progress, "{none:?}");
         }
         let (stdout, stderr) = (format!("Welcome\n{BEGIN}7\n"), format!("Banner\n{BEGIN}"));
         let answer = ended(Termination::Exited(3), &stdout, &stderr).unwrap();

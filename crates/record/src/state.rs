@@ -323,11 +323,13 @@ impl State {
 
     /// Whether the guest `vm` has ignored the last vCPUs that the agent plugged.
     pub fn leaves_vcpus_offline(&self, vm: VmId) -> bool {
-        let mut own = self
-            .problems
-            .iter()
-            .filter(|problem| problem.vm == Some(vm));
-        own.any(|problem| Problem::from(problem.what.clone()) == Problem::OfflineVcpus(vm))
+        self.has_problem(&Problem::OfflineVcpus(vm))
+    }
+
+    /// Whether `problem` is open.
+    pub fn has_problem(&self, problem: &Problem) -> bool {
+        let mut open = self.problems.iter();
+        open.any(|it| Problem::from(it.what.clone()) == *problem)
     }
 
     /// The state after a tick. `last` returns the last change of one resource of a VM.

@@ -19,13 +19,27 @@ fn one_line_a_vm_with_everything_at_200_columns() {
 }
 
 #[test]
-fn without_a_terminal_no_reason_is_cut() {
+fn a_long_reason_continues_below_its_row() {
     let mut state = state();
-    let why = "no answer ".repeat(40);
     state.vms[5].cpu.reason = Reason::Unmeasured {
-        why: Missing::Text(why.clone()),
+        why: Missing::Text("no reply ".repeat(40)),
     };
-    assert!(plain(&state, usize::MAX).contains(why.trim_end()));
+    assert_eq!(plain(&state, 200).matches("reply").count(), 40);
+}
+
+#[test]
+fn without_a_terminal_the_table_has_every_next_step_within_100_columns() {
+    let state = state();
+    let table = guest_table(&state, NOW, WITHOUT_TERMINAL, &LastDay::new());
+    let table = anstream::adapter::strip_str(&table).to_string();
+    assert!(
+        table.lines().all(|line| line.chars().count() <= 100),
+        "{table}"
+    );
+    for vm in own_guests(&state) {
+        let (_, next) = next_step::short(&state, vm, NOW);
+        assert!(table.contains(&next), "no {next:?} in\n{table}");
+    }
 }
 
 #[test]
@@ -69,7 +83,8 @@ fn no_line_of_the_table_is_longer_than_the_terminal_is_wide() {
         let text = plain(&state, width);
         let (_, below) = text.split_once("\n\n").unwrap();
         let (table, legend) = below.split_once("\n\n").unwrap();
-        assert_eq!(table.lines().count(), 7);
+        let rows = table.lines().filter(|line| !line.starts_with(' '));
+        assert_eq!(rows.count(), 7);
         assert!(width < 80 || legend.trim_end().chars().count() <= width);
         for line in table.lines() {
             assert!(line.chars().count() <= width, "{width}: {line:?}");

@@ -352,6 +352,13 @@ impl Node {
         Daemon::start(self.agent_process(arguments), self.root())
     }
 
+    /// The output of `status` on a terminal that is wide enough for the whole reasons.
+    pub fn wide_status(&self) -> String {
+        let mut process = self.agent_process(["status"]);
+        process.env("COLUMNS", "1000");
+        Run::execute(process, "status").stdout
+    }
+
     /// The command line of `vm-autoscale` on this node.
     pub fn agent_process<A: AsRef<str>>(&self, arguments: impl IntoIterator<Item = A>) -> Process {
         let mut process = process::bound(&super::programs::agent());

@@ -59,7 +59,7 @@ fn only_the_starved_vm_of_an_ordinary_node_needs_attention() {
     crate::support::pause(Duration::from_secs(65).saturating_sub(opted_in.elapsed()));
     daemon.eventually("the problem is shown", |state| state["problems"].is_array());
     insta::assert_snapshot!("status", next_steps(&screen(&node, "status", 3)));
-    let wide = node.agent(["status"]).stdout;
+    let wide = node.wide_status();
     let resting = wide.lines().find(|line| line.contains("shop-web")).unwrap();
     assert!(resting.contains("memory: keeps its 8 GiB"), "{wide}");
     let without_balloon = wide

@@ -181,7 +181,7 @@ fn memory_that_is_available_and_committed_is_reported_with_both_numbers() {
         let vm = &state["vms"][0];
         vm["memory"]["reason"]["code"] == "host_full" && vm["cpu"]["need"].is_number()
     });
-    let screen = node.agent(["status"]).stdout;
+    let screen = node.wide_status();
     assert!(screen.contains("committed but not yet used"), "{screen}");
     assert!(screen.contains("free; "), "{screen}");
     // An admin who accepts the risk may overcommit memory. The buffer stays free, which leaves room for 3 GiB.

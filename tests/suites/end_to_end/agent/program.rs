@@ -277,7 +277,7 @@ fn in_recommend_mode_a_change_waits_for_the_admin_who_applies_it() {
         resource_state(&daemon, 101, "cpu")["recommended"].is_number()
     });
     assert_eq!(node.vm(101).vcpus, 1);
-    let screen = node.agent(["status"]).succeeded().stdout;
+    let screen = node.wide_status();
     assert!(screen.contains("the agent recommends"), "{screen}");
     let applied = node
         .agent(["apply", "101", "--only", "cpu"])
