@@ -2,12 +2,10 @@
 //! show the real state of the nodes, not the agents' view.
 
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
 
 use anstyle::{AnsiColor, Style};
 use anyhow::{Context, Result, bail, ensure};
-use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 use vm_autoscale_model::failover::{Failover, FailoverAnswer};
 use vm_autoscale_model::report::NeedReport;
@@ -15,11 +13,12 @@ use vm_autoscale_model::report::NeedReport;
 use super::REDRAW;
 use super::play::cluster::{Cluster, VMS_OF_A_NODE};
 use super::screen::{Screen, styled};
-use super::testbed::truth;
+use super::testbed::{run, truth};
 use pve_sim::node::truth::Truth;
 
 const MANAGED: &str = "VMs managed";
 const UNMANAGED: &str = "VMs not managed";
+const AGENT: &str = "usr/bin/vm-autoscale";
 const LOST: &str = "pve3";
 const SURVIVORS: [&str; 2] = ["pve1", "pve2"];
 /// The time limit of each step. A busy machine needs longer than usual.
@@ -49,7 +48,7 @@ pub(super) async fn show(screen: impl Future<Output = Result<Screen>>) -> Result
     let (mut managed, mut unmanaged) = tokio::try_join!(start(true), start(false))?;
     let roots = [managed.first_root(), unmanaged.first_root()];
     let steps = async {
-        run(&roots[0], "vm-autoscale", &["manage", "--all", "--cluster"]).await?;
+        run(&roots[0].join(AGENT), &["manage", "--all", "--cluster"]).await?;
         let without = ask(&roots[1], FailoverAnswer::No).await?;
         let with = ask(&roots[0], FailoverAnswer::WithBallooning).await?;
         let text = format!(
@@ -69,32 +68,12 @@ pub(super) async fn show(screen: impl Future<Output = Result<Screen>>) -> Result
     }
 }
 
-/// Runs a program of the node under `root`, and returns its output.
-async fn run(root: &Path, program: &str, words: &[&str]) -> Result<Vec<u8>> {
-    let mut command = Command::new(root.join("usr/bin").join(program));
-    command.args(words).kill_on_drop(true).stdin(Stdio::null());
-    let child = command
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()?;
-    let ended = child.wait_with_output().await?;
-    // With 3, a command asks for attention.
-    ensure!(
-        matches!(ended.status.code(), Some(0 | 3)),
-        "{program} {}: {}",
-        words.join(" "),
-        String::from_utf8_lossy(&ended.stderr)
-    );
-    Ok(ended.stdout)
-}
-
 /// Repeats `report --cluster` until all agents have reported and the answer is the `expected` one. Returns its text.
 async fn ask(root: &Path, expected: FailoverAnswer) -> Result<String> {
     let began = Instant::now();
     loop {
         let json = run(
-            root,
-            "vm-autoscale",
+            &root.join(AGENT),
             &["report", "--cluster", "--output-format", "json"],
         )
         .await?;
@@ -119,7 +98,7 @@ async fn ask(root: &Path, expected: FailoverAnswer) -> Result<String> {
 /// Switches a node of both clusters off, and shows the others until its VMs have run there for a while.
 async fn fail(roots: &[PathBuf; 2], before: &str, screen: &mut Screen) -> Result<()> {
     for root in roots {
-        run(root, "power", &["off", LOST]).await?;
+        run(&root.join("usr/bin/power"), &["off", LOST]).await?;
     }
     let survivors = |root: &PathBuf| {
         SURVIVORS

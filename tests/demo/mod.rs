@@ -5,6 +5,7 @@
 //! The agent runs from this binary, through a link named `vm-autoscale`. It has the same code as the binary of the
 //! product, and runs as a real child process.
 
+mod chart;
 mod failover;
 mod play;
 mod rise;
@@ -25,7 +26,7 @@ use screen::Screen;
 const REDRAW: Duration = Duration::from_millis(100);
 
 const NEXT_STEPS: &str = "\
-This was a simulation. docs/figures.md has the results of 1,000 simulated
+This was a simulation. docs/figures.md has the results of many more rises and
 failovers, including those in which ballooning was too slow.
 
 Try it yourself on a simulated node: cargo run --bin pve-sim -- play";

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use pve_sim::node::command::Command as Order;
 use pve_sim::node::pmxcfs::set_writable;
-use pve_sim::node::scenario::{GuestSpec, Load, STATE_DIR, Scenario, VmSpec};
+use pve_sim::node::scenario::{Load, STATE_DIR, Scenario, VmSpec};
 use pve_sim::node::truth::Truth;
 
 /// The largest age of the node's files. The counters of a real kernel are exact, and the agent counts 99 % of a second
@@ -25,18 +25,6 @@ const UPDATE_MS: u64 = 10;
 const DELAYS: &str = "startup_s: 1.0\n";
 /// The agent's configuration: no settings, so all defaults apply.
 const AGENT_CONFIG: &str = "# `man vm-autoscale.yaml` describes the keys and their defaults.\n";
-
-/// A VM that opted in, with hotplug of CPU and memory and an idle Linux guest that brings new vCPUs online.
-pub(crate) fn vm(name: &str, sizes: &str) -> VmSpec {
-    VmSpec {
-        config: Some(format!(
-            "boot: order=scsi0\n{sizes}hotplug: disk,network,usb,memory,cpu\nname: {name}\nnuma: 1\nostype: l26\n\
-             sockets: 1\ntags: autoscale\n"
-        )),
-        guest: GuestSpec::with_udev_rule(),
-        ..VmSpec::default()
-    }
-}
 
 /// The running node and the agent.
 #[derive(Debug)]
@@ -152,6 +140,17 @@ impl Testbed {
         self.root.join(relative)
     }
 
+    /// The messages of the agent so far, without their time and level.
+    pub(crate) fn journal(&self) -> Result<Vec<String>> {
+        let log = fs::read_to_string(self.root.join(STATE_DIR).join("agent.log"))?;
+        let message = |line: &str| {
+            let (_time, rest) = line.strip_suffix('\n')?.split_once(' ')?;
+            let (_level, message) = rest.trim_start().split_once(' ')?;
+            Some(message.to_owned())
+        };
+        Ok(log.split_inclusive('\n').filter_map(message).collect())
+    }
+
     /// The real state of the node.
     pub(crate) fn truth(&self) -> Result<Truth> {
         truth(self.root())
@@ -178,6 +177,26 @@ pub(crate) fn truth(root: &Path) -> Result<Truth> {
     let path = root.join(STATE_DIR).join("truth.json");
     let text = fs::read_to_string(&path).with_context(|| format!("{}", path.display()))?;
     Ok(serde_json::from_str(&text)?)
+}
+
+/// Runs a program of a node, and returns its output.
+pub(crate) async fn run(program: &Path, words: &[&str]) -> Result<Vec<u8>> {
+    let mut command = Command::new(program);
+    command.args(words).kill_on_drop(true).stdin(Stdio::null());
+    let child = command
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()?;
+    let ended = child.wait_with_output().await?;
+    // With 3, a command asks for attention.
+    ensure!(
+        matches!(ended.status.code(), Some(0 | 3)),
+        "{} {}: {}",
+        program.display(),
+        words.join(" "),
+        String::from_utf8_lossy(&ended.stderr)
+    );
+    Ok(ended.stdout)
 }
 
 /// Changes the load of the VM or container `vm` on the node under `root`.

@@ -27,9 +27,11 @@ fn the_demo_shows_a_vm_that_grows_and_comes_back_and_a_failover() {
     assert!(demo.wait().unwrap().success(), "{text}");
     let says = |words: &str| assert!(text.contains(words), "no {words:?} in\n{}", text);
     assert!(text.starts_with("1. Watch a VM"), "{text}");
-    says("The load rises to 6 cores, but the VM has 2 vCPUs");
-    says("the load runs at full speed");
-    says("The VM is back at its configured 2 vCPUs");
+    says("prepare: true");
+    says("# qm reboot 101");
+    says("VM 101 (shop): vCPUs 2 → ");
+    says("VM 101 (shop): balloon 4.");
+    says("The VM is back at its configured size");
     says("2. Watch a node fail");
     says("VMs not managed   no");
     says("VMs managed       yes, with ballooning\n");
