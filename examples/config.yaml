@@ -154,7 +154,7 @@ profiles:
         per_month: unlimited
 
     # The ranges in which users can set the limits of their own VMs, with VM.Config.CPU and VM.Config.Memory on the VM. See
-    # docs/limits.md.
+    # docs/configuration.md.
     allow:
       cpu:
         # For the minimum number of cores: a range such as 1..4, or none.
@@ -246,7 +246,7 @@ profiles:
   # Your own program decides the size of VMs with the tag autoscale-own-rule.
   own-rule:
     policy:
-      # The path of the program and its arguments. docs/policy-program.md describes the questions and answers.
+      # The path of the program and its arguments. docs/policies.md describes the questions and answers.
       command: [/usr/local/bin/vm-policy, --calm]
 
 # Single VMs: the same keys as in a profile, and the profile of the VM. A section here does not make the VM managed; a

@@ -183,7 +183,7 @@ fn policy_program() -> String {
 
 fn page_about_policy_programs() -> String {
     let mut pages = pages().into_iter();
-    let page = pages.find(|(page, _)| page.ends_with("docs/policy-program.md"));
+    let page = pages.find(|(page, _)| page.ends_with("docs/policies.md"));
     page.unwrap().1
 }
 

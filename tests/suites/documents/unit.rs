@@ -9,7 +9,7 @@ fn values(key: &str) -> impl Iterator<Item = &'static str> {
 }
 
 #[test]
-fn the_memory_limit_has_capacity_for_the_agent_and_eight_commands() {
+fn the_memory_limit_suffices_for_the_agent_and_eight_commands() {
     // Four commands have a slot, and four more can wait without one.
     let (agent_mib, command_mib) = (60, 135);
     let high = values("MemoryHigh").last().unwrap();

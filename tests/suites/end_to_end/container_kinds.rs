@@ -1,6 +1,6 @@
 //! The settings that the agent changes for each kind of container.
 //!
-//! The table in docs/dev/guests.md is made of the kinds below: `UPDATE=1 cargo test --test end_to_end container_kinds`.
+//! The table in tests/suites/end_to_end/guests.md is made of the kinds below: `UPDATE=1 cargo test --test end_to_end container_kinds`.
 
 use crate::containers::memory;
 use crate::page::has_table;
@@ -66,7 +66,11 @@ fn table() -> String {
 
 #[test]
 fn the_table_of_container_kinds_is_up_to_date() {
-    has_table("docs/dev/guests.md", "container_kinds", &table());
+    has_table(
+        "tests/suites/end_to_end/guests.md",
+        "container_kinds",
+        &table(),
+    );
 }
 
 #[test]

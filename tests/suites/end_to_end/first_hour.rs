@@ -1,6 +1,6 @@
 //! The settings that opting in changes in the first hour, and those that `release` restores, for each kind of VM.
 //!
-//! The table in docs/dev/guests.md is made of the kinds below: `UPDATE=1 cargo test --test end_to_end first_hour`.
+//! The table in tests/suites/end_to_end/guests.md is made of the kinds below: `UPDATE=1 cargo test --test end_to_end first_hour`.
 
 use std::collections::BTreeSet;
 
@@ -156,7 +156,7 @@ fn table() -> String {
 
 #[test]
 fn the_table_of_the_first_hour_is_up_to_date() {
-    has_table("docs/dev/guests.md", "first_hour", &table());
+    has_table("tests/suites/end_to_end/guests.md", "first_hour", &table());
 }
 
 #[test]

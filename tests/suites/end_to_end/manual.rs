@@ -23,8 +23,18 @@ const FINISHED: &str = "All commands worked.";
 /// `await COMMAND` repeats a command until it succeeds, and otherwise ends the script.
 const AWAIT: &str = "await() { for _ in $(seq 200); do eval \"$1\" </dev/null && return; sleep 1; done; echo \"never: $1\"; exit; }\n";
 
+/// The page at `path`. With `#Heading` after the path, only that section.
 fn read_page(path: &str) -> String {
-    fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))).unwrap()
+    let (path, heading) = path.split_once('#').unwrap_or((path, ""));
+    let page = fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+    let mut sections = page.split("\n## ");
+    match heading {
+        "" => page.clone(),
+        _ => sections
+            .find(|it| it.starts_with(heading))
+            .unwrap()
+            .to_owned(),
+    }
 }
 
 /// The fenced blocks of `page`, each with its language.
@@ -150,7 +160,11 @@ fn the_task_of_excluding_a_guest_protects_it_from_commands_for_all() {
         vm-autoscale rightsize --all --yes </dev/null
         vm-autoscale manage --all --max-cpu 200% --prepare </dev/null
         both | diff before - || exit";
-    let followed = follow("docs/exclude.md", &[], &[("systemctl reload", change_all)]);
+    let followed = follow(
+        "docs/configuration.md#Never touch this guest",
+        &[],
+        &[("systemctl reload", change_all)],
+    );
     followed.shows("excluded");
     for command in ["rightsize by", "manage by"] {
         assert!(followed.events.contains(command), "{}", followed.events);
@@ -325,7 +339,7 @@ fn the_task_with_thresholds_scales_both_ways_and_tells_gotify() {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn the_task_about_a_slow_vm_finds_reclaimed_memory_and_returns_it() {
-    let page = read_page("docs/slow-vm.md");
+    let page = read_page("docs/troubleshooting.md#A VM is slow");
     let [explain, history, release] = blocks_in(&page, "sh").try_into().unwrap();
     let neighbour = Vm::new(102).without_hotplug().without("balloon").tags("");
     let vms = [plain_vm(8192), neighbour.memory(8192).uses_memory(7000.0)];

@@ -1,5 +1,5 @@
 //! Everything that the agent depends on, broken in every way: each file by [`files`], each command by [`commands`], the node
-//! by [`system`]. The expected result of each cell is in `docs/dev/faults.md`, which the tests read; with `UPDATE=1` they add the
+//! by [`system`]. The expected result of each cell is in `outcomes.md`, which the tests read; with `UPDATE=1` they add the
 //! cells that it lacks.
 //!
 //! In each cell two VMs need more CPU and more memory while the thing is broken: VM 101, which it belongs to, and VM 102.

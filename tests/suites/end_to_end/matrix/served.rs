@@ -1,4 +1,4 @@
-//! The outcome of a cell, and its words in `docs/dev/faults.md`.
+//! The outcome of a cell, and its words in `outcomes.md`.
 
 use std::fmt;
 

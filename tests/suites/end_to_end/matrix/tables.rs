@@ -1,4 +1,4 @@
-//! The tables of `docs/dev/faults.md`: reads them, compares outcomes with them, and writes them with `UPDATE=1`.
+//! The tables of `outcomes.md`: reads them, compares outcomes with them, and writes them with `UPDATE=1`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -6,11 +6,11 @@ use std::sync::Mutex;
 
 use super::{system, time_is_over};
 
-/// The rows of one of the tables in `docs/dev/faults.md`: the outcome of each column by row.
+/// The rows of one of the tables in `outcomes.md`: the outcome of each column by row.
 pub(super) type Rows = BTreeMap<String, Vec<String>>;
 
 fn page() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/dev/faults.md")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/suites/end_to_end/matrix/outcomes.md")
 }
 
 /// The table under the heading `title`.

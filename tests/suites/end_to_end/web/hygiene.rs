@@ -209,7 +209,7 @@ fn slow_connections_are_cut_off_and_the_agent_goes_on_without_the_page() {
 }
 
 #[test]
-fn requests_whose_body_does_not_arrive_leave_capacity_for_others() {
+fn requests_whose_body_does_not_arrive_leave_connections_for_others() {
     // A proxy may open more connections than one visitor.
     let site = Site::with(QUICK, &["--proxy", "127.0.0.1"]);
     let slow: Vec<_> = (0..60)

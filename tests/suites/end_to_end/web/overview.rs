@@ -75,7 +75,7 @@ window.fetch = async (path, request) => {
 
 #[test]
 #[ignore = "needs chromium-driver"]
-fn a_size_is_offered_only_with_its_days_of_data_and_the_right_to_set_it() {
+fn a_size_is_offered_only_with_enough_data_and_the_right_to_set_it() {
     let site = Site::with("profiles: {default: {mode: observe}}\n", &[]);
     let browser = Browser::open(1280, false);
     browser.before_each_page(ADVISED);

@@ -29,6 +29,8 @@ pub(super) struct Repeated {
 
 /// The most that the VMs may have, in cores and MiB.
 const MOST: (u32, u64) = (8, 10_240);
+/// The least memory of the VMs, in MiB.
+pub(super) const LEAST_MIB: u64 = 2048;
 
 impl Repeated {
     /// Has the agent decide a day of this `shape`.
@@ -46,6 +48,7 @@ impl Repeated {
         let wanted: [Vec<f64>; 2] = day.unzip().into();
         let mut own = VmSettings::default();
         own.cpu.max = Some(Cores::whole(MOST.0));
+        own.memory.min = Some(Mib(LEAST_MIB));
         own.memory.max = Some(Mib(MOST.1));
         let given = [Resource::Cpu, Resource::Memory].map(|resource| {
             let wanted = &wanted[resource as usize];

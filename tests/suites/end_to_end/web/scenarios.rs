@@ -360,7 +360,8 @@ fn with_a_week() -> Site {
     // The policy decides the size after the week. A minimum above this size gives a recommendation.
     let min = node.vm(102).vcpus + 1;
     node.write_config(&format!(
-        "vms:\n  102: {{cpu: {{min: {min}}}, mode: recommend}}\n"
+        "vms:\n  101: {{memory: {{min: {}}}}}\n  102: {{cpu: {{min: {min}}}, mode: recommend}}\n",
+        past::LEAST_MIB
     ));
     past::write(&node, &vms);
     let site = Site::with_node(node, &[]);
