@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cpu_limit_for_all_vcpus_leaves_capacity_for_qemu_and_is_none_at_the_top() {
+    fn a_cpu_limit_for_all_vcpus_leaves_time_for_qemu_and_is_none_at_the_top() {
         let hotplug = "cores: 4\nvcpus: 2\nhotplug: cpu\n";
         let large = |vcpus: u32| format!("cores: 240\nvcpus: {vcpus}\nhotplug: cpu\n");
         let (at_most, above) = (large(128), large(200));

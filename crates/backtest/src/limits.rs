@@ -159,7 +159,8 @@ mod tests {
     }
 
     #[test]
-    fn a_maximum_below_one_vcpu_or_the_boot_memory_is_raised_to_it_and_a_cpu_limits_is_not() {
+    fn a_maximum_below_one_vcpu_or_the_boot_memory_is_raised_to_it_and_that_of_a_cpu_limit_is_not()
+    {
         let small = |cpu, memory| {
             let mut own = own(cpu, memory);
             (own.cpu.min, own.cpu.max) = (Some(Cores::milli(500)), Some(Cores::milli(800)));

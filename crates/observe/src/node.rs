@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_calm_second_on_a_busy_node_is_no_capacity_and_a_busy_one_shows_at_once() {
+    fn a_calm_second_on_a_busy_node_frees_no_cpu_and_a_busy_one_shows_at_once() {
         let seen = used(&[0, 100, 0, 100, 0]);
         assert_eq!(seen, [None, Some(1.0), Some(0.5), Some(1.0), Some(0.5)]);
     }

@@ -465,7 +465,7 @@ pub fn growth_range(
     }
 }
 
-/// Says where vhost ends the scale-up by DIMMs before `wish`, on this node or possibly on another one.
+/// Says where vhost ends the growth by DIMMs before `wish`, on this node or possibly on another one.
 fn name_vhost_limit(advice: &mut Advice, config: &VmConfig, places: &StartNodes, wish: TargetSize) {
     let below_wish = |limits: DimmLimits| {
         let most = limits.most_by_vhost(config);

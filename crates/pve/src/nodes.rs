@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn only_others_that_are_online_count_and_silence_is_not_capacity() {
+    fn only_others_that_are_online_count_and_a_silent_node_has_no_capacity() {
         let line = |name: &str| format!("pve-node-9.0/{name}::::::16:::{}:0\n", 64 * GIB);
         let broken = line("pve3");
         let lines: String = ["pve1", "pve4"]

@@ -105,7 +105,7 @@ fn a_size_from_one_half_of_the_past_does_for_the_other_half() {
 
 #[test]
 #[ignore = "needs the public traces"]
-fn a_week_of_days_of_data_gives_more_good_sizes_than_a_day() {
+fn a_week_of_data_gives_more_good_sizes_than_a_day() {
     let sets = sets::read_sets(&sets::folder().unwrap()).unwrap();
     // The same guests in each row, with at least five days after the days of data.
     let traces = sets.iter().flat_map(|set| &set.traces);

@@ -115,7 +115,7 @@ fn memory_grows_only_as_far_as_another_node_has_capacity_and_shrinks_for_nothing
 }
 
 #[test]
-fn an_online_node_that_reports_nothing_is_no_capacity() {
+fn an_online_node_that_reports_nothing_has_no_capacity() {
     let busy = Vm::new(101).cores(8).vcpus(1).cpu(8.0);
     let with_a_silent_one = |scenario: &mut Scenario| {
         scenario.node.cluster = Some("lab".to_owned());

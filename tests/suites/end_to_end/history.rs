@@ -213,7 +213,7 @@ impl Drop for SmallDisk {
 
 #[test]
 #[ignore = "needs the right to mount"]
-fn a_full_disk_is_reported_once_and_no_minute_is_lost_when_there_is_capacity_again() {
+fn a_full_disk_is_reported_once_and_no_minute_is_lost_when_there_is_space_again() {
     let disk = SmallDisk(tempfile::tempdir().unwrap());
     disk.resize("512k", MsFlags::empty()).unwrap();
     let path = disk.0.path().join(FILE);

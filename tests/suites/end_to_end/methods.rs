@@ -1,5 +1,5 @@
 //! Tests of methods: each kind of guest on a simulated node, moved by the method that fits it. The table of guest kinds in
-//! docs/dev/guests.md names these tests.
+//! tests/suites/end_to_end/guests.md names these tests.
 
 use crate::support;
 

@@ -197,7 +197,7 @@ fn a_guest_that_deflates_its_balloon_loses_no_program_and_keeps_the_memory() {
 
 #[test]
 #[ignore = "needs QEMU, busybox, cpio and a kernel in target/guest"]
-fn capacity_above_the_balloon_costs_the_guest_only_its_page_structures() {
+fn a_ceiling_above_the_balloon_costs_the_guest_only_its_page_structures() {
     let turn = turn();
     let [plain, prepared] = [4096, 6144].map(|memory| {
         let vm = Vm::new(101).cores(1).vcpus(1).without("hotplug");

@@ -33,7 +33,7 @@ fn only_out_of_memory_events_long_stalls_and_many_refaults_count_as_harm() {
 }
 
 #[test]
-fn a_hard_limit_must_leave_capacity_beside_the_memory_that_the_kernel_cannot_reclaim() {
+fn a_hard_limit_must_leave_free_memory_beside_the_memory_that_the_kernel_cannot_reclaim() {
     let memory = |kept: u64| ContainerMemory {
         current: Mib(63).bytes(),
         droppable: Mib(63 - kept).bytes(),

@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_file_and_its_values_leave_capacity_in_one_gibibyte() {
+    fn the_largest_file_and_its_values_fit_into_one_gibibyte() {
         let values = MOST_MILLION_VALUES * 1_000_000 * size_of::<Point>() / 16 * 17;
         let file = (crate::trace::LARGEST_FILE_MIB << 20) as usize;
         assert!(file + values < 800 << 20);

@@ -5,7 +5,7 @@ use vm_autoscale_model::{CpuMethod, VmSettings};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// A test with the built-in settings and `shrink: always`.
+/// A harness with the built-in settings and `shrink: always`.
 fn by_its_tag_alone(vm: VmView) -> Harness {
     let mut harness = Harness::with_vms([vm]);
     harness.settings = Settings::default();

@@ -105,7 +105,7 @@ fn the_setting_says_which_vms_it_holds_for() {
 }
 
 #[test]
-fn unknown_capacity_is_no_capacity_but_takes_nothing_away() {
+fn unknown_capacity_counts_as_none_but_takes_nothing_away() {
     let mut harness = busy_beside([]);
     harness.snapshot.cluster.others = Reading::unknown("it has not answered");
     let plan = harness.tick();

@@ -292,7 +292,7 @@ fn a_balloon_that_still_moves_after_its_change_is_not_replaced_by_another() {
 }
 
 #[test]
-fn a_capacity_request_counts_as_a_start_until_its_vm_runs() {
+fn a_make_room_request_counts_as_a_start_until_its_vm_runs() {
     let mut node = just_fitting();
     let capacity = node.step().capacity.unwrap();
     assert_eq!(capacity.can_start, Mib(BUFFER + 10));

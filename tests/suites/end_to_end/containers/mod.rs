@@ -1,4 +1,4 @@
-//! Tests of containers on a simulated node. The table of containers in docs/dev/guests.md names these tests.
+//! Tests of containers on a simulated node. The table of containers in tests/suites/end_to_end/guests.md names these tests.
 
 mod memory_limit;
 
