@@ -9,7 +9,7 @@ use anstyle::{AnsiColor, Style};
 
 use super::output::OutputFormat;
 use super::prepare::text::command_for_each;
-use super::table::{Cell, Table, width_of_terminal};
+use super::table::{Cell, Table, terminal_width, width_of_terminal};
 use super::words::{self, Tone};
 use super::{
     CommandResult, Exit, Failure, agent, ended, print_stderr, samples, sleep, status_agent,
@@ -71,7 +71,8 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
             // Cursor to the top left, clear the screen. Written past anstream, which strips sequences with NO_COLOR.
             let _ = io::stdout().write_all(b"\x1b[H\x1b[J");
         }
-        let printed = write_screen(&state, layout, format);
+        let width = width_of_terminal().unwrap_or(WITHOUT_TERMINAL);
+        let printed = write_screen(&state, layout, format, width);
         if !args.watch || printed.is_err() {
             return Ok(ended(printed).or_attention(needs_attention(&state, clock::now())));
         }
@@ -79,15 +80,19 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     }
 }
 
-/// Prints a state. The exit code shows whether the state needs attention.
+/// Prints the state of a single run, in a pipe with all reasons. The exit code shows whether the state needs attention.
 pub(super) fn print(state: &State, layout: &Layout, format: OutputFormat) -> Exit {
-    let printed = write_screen(state, layout, format);
+    let printed = write_screen(state, layout, format, terminal_width());
     ended(printed).or_attention(needs_attention(state, clock::now()))
 }
 
-fn write_screen(state: &State, layout: &Layout, format: OutputFormat) -> io::Result<()> {
+fn write_screen(
+    state: &State,
+    layout: &Layout,
+    format: OutputFormat,
+    width: usize,
+) -> io::Result<()> {
     write(format, state, || {
-        let width = width_of_terminal().unwrap_or(WITHOUT_TERMINAL);
         let last_day = match width {
             WIDE.. => samples::last_day(layout, state),
             _ => LastDay::new(),
