@@ -51,7 +51,7 @@ pub enum GuestAgentError {
     Unreachable(String),
     /// This visit or a recent one timed out.
     #[error(
-        "the guest agent has not answered in time; if that goes on, check that qemu-guest-agent runs in the guest"
+        "the guest agent does not answer in time; if that goes on, check that qemu-guest-agent runs in the guest"
     )]
     Silent,
     /// A command is disabled.
