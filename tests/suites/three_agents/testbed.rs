@@ -17,7 +17,7 @@ use super::NODES;
 use super::mount::Mount;
 use super::served::{Hang, Served, now_ms};
 use crate::support::container::Ct;
-use crate::support::scenario::Curve;
+use crate::support::scenario::VmSpec;
 use crate::support::{Daemon, Node, Scratch, Vm, eventually};
 
 /// The settings of the cluster, under /etc/pve.
@@ -36,8 +36,8 @@ pub(crate) const COOLDOWN_MS: u64 = 5_000;
 pub(crate) struct Testbed {
     pub(crate) served: Arc<Served>,
     machines: Vec<Machine>,
-    /// The load of each VM in cores. The load moves with the VM.
-    loads: RefCell<BTreeMap<u32, Curve>>,
+    /// The CPU load and the guest's behaviour of each VM. Both move with the VM.
+    specs: RefCell<BTreeMap<u32, VmSpec>>,
 }
 
 /// One node. The fields are dropped in this order.
@@ -80,13 +80,13 @@ impl Testbed {
             }
         }
         let mut machines = Vec::new();
-        let mut loads = BTreeMap::new();
+        let mut specs = BTreeMap::new();
         let mut containers = Some(containers);
         for (((root, mount), name), vms) in roots.into_iter().zip(NODES).zip(vms) {
             for vm in &vms {
                 let path = root.path().join(config(name, vm.id()));
                 replace(&path, &vm.config()).unwrap();
-                loads.insert(vm.id(), vm.wants());
+                specs.extend([vm.clone().into_spec()]);
             }
             let containers = containers.take().unwrap_or_default();
             for ct in &containers {
@@ -110,7 +110,7 @@ impl Testbed {
         let testbed = Self {
             served,
             machines,
-            loads: RefCell::new(loads),
+            specs: RefCell::new(specs),
         };
         testbed.change_settings(|_| SETTINGS.to_owned());
         testbed

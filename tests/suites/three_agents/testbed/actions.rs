@@ -8,20 +8,22 @@ impl Testbed {
     /// Lets `vm`, which is on `node`, want so many cores.
     pub(crate) fn set_load(&self, node: usize, vm: u32, cores: f64) {
         self.set_wish(vm, cores);
-        self.load(node, vm);
+        self.describe(node, vm);
     }
 
     /// Sets the CPU demand of `vm` at its next start, in cores.
     pub(crate) fn set_wish(&self, vm: u32, cores: f64) {
-        self.loads.borrow_mut().insert(vm, cores.into());
+        self.specs.borrow_mut().get_mut(&vm).unwrap().load.cpu = cores.into();
     }
 
-    fn load(&self, node: usize, vm: u32) {
-        let cpu = self.loads.borrow()[&vm].clone();
+    /// Tells `node` the load of `vm` and how its guest behaves.
+    fn describe(&self, node: usize, vm: u32) {
+        let VmSpec { load, guest, .. } = self.specs.borrow()[&vm].clone();
         let load = Load {
-            cpu,
+            cpu: load.cpu,
             ..Load::default()
         };
+        self.node(node).control(&Command::Guest { vm, guest });
         self.node(node).control(&Command::Load { vm, load });
     }
 
@@ -36,7 +38,7 @@ impl Testbed {
         replace(&source.path(&here), &format!("{text}lock: migrate\n")).unwrap();
         fs::rename(source.path(&here), source.path(&there)).unwrap();
         eventually("the target hears of it", || target.path(&there).exists());
-        self.load(to, vm);
+        self.describe(to, vm);
         target.control(&Command::Receive { vm });
         source.control(&Command::Stop { vm });
         let _lock = self.node(to).lock_config(vm);
@@ -61,7 +63,7 @@ impl Testbed {
 
     /// Starts a VM whose configuration is on `node`.
     fn run(&self, node: usize, vm: u32) {
-        self.load(node, vm);
+        self.describe(node, vm);
         self.node(node).control(&Command::Start { vm });
     }
 
@@ -77,7 +79,7 @@ impl Testbed {
     pub(crate) fn create(&self, node: usize, vm: &Vm) {
         let path = self.node(node).path(&config(NODES[node], vm.id()));
         replace(&path, &vm.config()).unwrap();
-        self.loads.borrow_mut().insert(vm.id(), vm.wants());
+        self.specs.borrow_mut().extend([vm.clone().into_spec()]);
         self.run(node, vm.id());
     }
 
