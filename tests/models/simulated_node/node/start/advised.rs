@@ -227,19 +227,22 @@ fn arguments(config: &Config, machine: &Machine) -> Vec<String> {
         );
         push("-device", format!("{model}-x86_64-cpu,{place}"));
     }
+    // A ceiling can exceed the machine that runs the test, so QEMU must not reserve the memory.
+    let backend =
+        |id: &str, mib: f64| format!("memory-backend-ram,id={id},size={mib}M,reserve=off");
     if machine.numa {
         for socket in 0..sockets {
             let part = boot as f64 / f64::from(sockets);
-            push(
-                "-object",
-                format!("memory-backend-ram,id=ram-node{socket},size={part}M"),
-            );
+            push("-object", backend(&format!("ram-node{socket}"), part));
             let (low, high) = (socket * cores, (socket + 1) * cores - 1);
             push(
                 "-numa",
                 format!("node,nodeid={socket},cpus={low}-{high},memdev=ram-node{socket}"),
             );
         }
+    } else {
+        push("-object", backend("ram", boot as f64));
+        push("-machine", "memory-backend=ram".to_owned());
     }
     for dimm in &machine.dimms {
         push(
@@ -308,9 +311,7 @@ fn the_advised_configurations_start_in_a_real_qemu() {
             "numa0",
         ];
         if !not_here.iter().any(|word| text.contains(word)) {
-            // QEMU maps the boot memory in one piece, which must fit the machine that runs the test.
-            let fits = |config: &Config| hotplugs(config, "memory") || memory_mib(config) <= 8192;
-            generated.extend(followed(&text).filter(|(config, _)| fits(config)));
+            generated.extend(followed(&text));
         }
     }
     let recorded = recorded();
