@@ -181,11 +181,6 @@ impl Vm {
         self.id
     }
 
-    /// The CPU demand in cores.
-    pub fn wants(&self) -> Curve {
-        self.spec.load.cpu.clone()
-    }
-
     /// The VMID, and the description for the scenario.
     pub fn into_spec(self) -> (u32, VmSpec) {
         let config = Some(self.config());
