@@ -439,7 +439,9 @@ fn a_reduced_guest_gets_its_memory_back_during_a_backup_and_the_file_follows() {
     let (node, mut guest) = booted(vm.memory(2048).real(&turn));
     node.write_config(&MEMORY.replace("min: 512MiB, max: 16GiB", "min: 1GiB"));
     let daemon = node.daemon();
-    eventually("the guest is small", || actual(&node) == 1024);
+    eventually("the guest is small, also in its file", || {
+        actual(&node) == 1024 && node.conf(101).contains("balloon: 1024\n")
+    });
     node.qm(["set", "101", "--lock", "backup"]).succeeded();
     guest.run("hog 1200 40 > /tmp/hog &");
     eventually("the hog has all it wants", || {
