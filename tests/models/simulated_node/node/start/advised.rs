@@ -310,7 +310,11 @@ fn the_advised_configurations_start_in_a_real_qemu() {
             "kvm=off",
             "numa0",
         ];
-        if !not_here.iter().any(|word| text.contains(word)) {
+        // With or without advice, QEMU refuses a `maxcpus` in `args` that is no multiple of the cores of all sockets.
+        let count = |key: &str| options(&text).get(key).map_or(1, |n| n.parse().unwrap());
+        let never_starts =
+            text.contains("maxcpus=8") && !8_u32.is_multiple_of(count("sockets") * count("cores"));
+        if !never_starts && !not_here.iter().any(|word| text.contains(word)) {
             generated.extend(followed(&text));
         }
     }
