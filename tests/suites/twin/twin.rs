@@ -368,6 +368,12 @@ fn a_command_during_a_restart_commits_no_memory_twice() {
 }
 
 #[test]
+fn an_opted_out_vm_gets_its_memory_back_beside_an_unmanaged_auto_ballooned_one() {
+    let findings = run(&generate::with_opt_outs(&generate::day(100_026))).with_agent;
+    assert!(first_of(&findings, Kind::OptedOutStaysReduced).is_none());
+}
+
+#[test]
 fn skipping_the_time_at_rest_changes_no_finding() {
     for day in seeds().take(2).map(generate::day) {
         assert!(run(&day) == run_every_second(&day), "{day}");

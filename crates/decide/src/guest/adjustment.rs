@@ -193,8 +193,12 @@ impl Evaluation<'_> {
 
     /// The size that pvestatd would give this auto-ballooned VM, if the node also runs an unmanaged auto-ballooned VM.
     /// This size caps the peaks that the VM keeps and the spare memory that it gets, because pvestatd would take anything
-    /// more from the unmanaged VM. `least` is the need plus the margin.
+    /// more from the unmanaged VM. `least` is the need plus the margin. A VM that has opted out has no such cap, because
+    /// nothing would lift it later.
     pub(super) fn size_by_pvestatd(&self, vm: &VmView, least: Mib) -> Option<Size> {
+        if self.has_opted_out {
+            return None;
+        }
         let pvestatd_size =
             self.node.pvestatd_share? + vm.configured_options.auto_ballooning().minimum()?.into();
         Some(pvestatd_size.max((least + ABOVE_MARGIN).into()))
