@@ -74,13 +74,21 @@ pub(crate) fn apply(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
     ];
     let free = memory.free_after_shrinks() + balance::planned_shrinks(proposals);
     let mut guests = balance::targets(proposals);
-    let kept = divide(&mut guests, free, &kept_free);
+    let division = divide(&mut guests, free, &kept_free);
+    let kept = division.share_of(&kept_free);
+    let spare = memory.spare() - kept;
+
+    // A guest that has opted out gets the memory that is set aside. Other guests are to free it again, but their excess can be too
+    // small to be worth a change, so the guest could wait for ever.
+    let set_aside = division.share_of(&[(Rank::SetAside, memory.set_aside)]);
+    let mut given = balance::hand_out_spare(&mut guests, spare + set_aside, |guest| {
+        guest.proposal.has_opted_out
+    });
 
     // While balloons are still freeing memory, a guest waits for all of its part, so that it gets it in one change.
-    let spare = memory.spare() - kept;
     let is_ready =
         |guest: &GuestTarget<'_>| memory.being_freed == Size::ZERO || guest.lacks() <= spare;
-    let mut given = balance::hand_out_spare(&mut guests, spare + memory.slack(), |guest| {
+    given += balance::hand_out_spare(&mut guests, spare + memory.slack() - given, |guest| {
         is_ready(guest) && is_far_below(guest)
     });
     given += balance::hand_out_spare(&mut guests, spare - given, |guest| {
@@ -112,8 +120,12 @@ pub(crate) fn apply(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
 }
 
 /// Sets the target sizes of the `guests` by dividing their memory plus the `free` memory by rank. `kept_free` competes in
-/// the same division; returns the amount that it gets.
-fn divide(guests: &mut [GuestTarget<'_>], free: Size, kept_free: &[(Rank, Size)]) -> Size {
+/// the same division.
+fn divide(
+    guests: &mut [GuestTarget<'_>],
+    free: Size,
+    kept_free: &[(Rank, Size)],
+) -> Division<Rank> {
     let parts = Vec::from_iter(guests.iter().map(parts));
     let above_need = guests
         .iter()
@@ -125,7 +137,7 @@ fn divide(guests: &mut [GuestTarget<'_>], free: Size, kept_free: &[(Rank, Size)]
         guest.target = *need + division.share_of(parts);
         guest.least = *need + division.whole_ranks().share_of(parts);
     }
-    division.share_of(kept_free)
+    division
 }
 
 /// The size that `guest` keeps in any case, and the further memory that it asks for with each rank.
