@@ -159,7 +159,8 @@ impl OwnedConfig {
         // These values make no difference to the running QEMU. If the agent has grown the guest to its ceiling, a release
         // still needs the limiting values.
         let is = &self.config;
-        let is_configured = |name| self.set_by_agent(name).is_none();
+        let agents_options = self.agents_options();
+        let is_configured = |name| agents_options.iter().all(|option| option.name() != name);
         let has_all_memory = is.memory_given() == is.memory && is_configured("balloon");
         let is_idle = |name: &str| match name {
             "vcpus" => is.plugged_vcpus() == is.max_vcpus() && is_configured("vcpus"),
