@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use vm_autoscale_model::{
     GuestKind, Hold, LONGEST_GAP, MemoryNeed, Mib, Missing, Moment, Power, Reading, Reason,
-    Resource, Settings, Snapshot, VmView,
+    Resource, Settings, Snapshot, VmView, pressure_margin,
 };
 
 pub use vm_autoscale_model::memory_margin;
@@ -47,10 +47,8 @@ pub fn is_tight(need: &MemoryNeed) -> bool {
 
 /// Whether a shortage is so near that a scale-up does not wait for the cooldown.
 pub(super) fn is_under_pressure(vm: &VmView, need: &MemoryNeed) -> bool {
-    let margin = margin(vm, need.need).0;
-    let is_used_up = need
-        .available
-        .is_some_and(|available| available.0 < margin / 2);
+    let least = pressure_margin(need.need, vm.configured_options.most_memory());
+    let is_used_up = need.available.is_some_and(|available| available < least);
     need.out_of_memory || need.pressure || is_used_up
 }
 

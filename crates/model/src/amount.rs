@@ -116,6 +116,11 @@ pub fn memory_margin(need: Mib, size: Mib) -> Mib {
     Mib((need.0 / 64).max(512).min(size.max(need).0 / 4))
 }
 
+/// The free memory below which a guest is under memory pressure: half of its [`memory_margin`].
+pub fn pressure_margin(need: Mib, size: Mib) -> Mib {
+    Mib(memory_margin(need, size).0 / 2)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

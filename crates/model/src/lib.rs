@@ -67,7 +67,7 @@ mod topic;
 mod user_settings;
 pub mod weekly;
 
-pub use amount::{Amount, Resource, memory_margin};
+pub use amount::{Amount, Resource, memory_margin, pressure_margin};
 pub use auto_ballooning::AutoBallooning;
 pub use bound::{AdminLimits, Bound, Percentage, RelativeLimits};
 pub use capability::{Capabilities, Capability, Setting, Start};

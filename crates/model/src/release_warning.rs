@@ -73,7 +73,7 @@ pub enum ReleaseWarning {
         vm: VmId,
         /// The configured balloon.
         configured: Mib,
-        /// The need, including the margin.
+        /// The need, including the free memory that prevents memory pressure.
         needs: Mib,
     },
     /// The configured balloon is limited to this memory, which the VM has now.

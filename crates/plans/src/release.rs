@@ -12,7 +12,7 @@ use vm_autoscale_cluster::{
 use vm_autoscale_decide::least_memory;
 use vm_autoscale_model::{
     Actor, AutoBallooning, ConfiguredOptions, GuestKind, Method, Mib, OutcomeCause, Power,
-    ReleaseWarning, Released, Selection, Settings, SizeOption, VmId, memory_margin,
+    ReleaseWarning, Released, Selection, Settings, SizeOption, VmId, pressure_margin,
 };
 use vm_autoscale_observe::VmReadings;
 use vm_autoscale_pve::VmConfig;
@@ -364,7 +364,8 @@ fn has_lower_target<F>(inputs: &Inputs<'_, F>, size: Mib) -> Result<bool, Refusa
     Ok(target.is_some_and(|target| *target + Mib(1) < size))
 }
 
-/// The least size to which a release may move the balloon of `guest`, if that is known.
+/// The least size to which a release may move the balloon of `guest`, if that is known. The guest need not have its whole
+/// margin, because it has none without the agent either.
 ///
 /// # Errors
 /// The release would take memory from a guest whose need is unknown.
@@ -373,7 +374,7 @@ fn least_balloon(guest: &OwnedConfig, readings: &VmReadings) -> Result<Option<Mi
     // The need does not matter if the configured balloon is at least as large as the present one.
     let kept = (readings.balloon()).filter(|has| guest.configured.balloon >= Some(*has));
     let least =
-        kept.or(need.map(|need| need + memory_margin(need, guest.configured.most_memory())));
+        kept.or(need.map(|need| need + pressure_margin(need, guest.configured.most_memory())));
     if readings.runs() && least.is_none() && takes_memory(&guest.config, &guest.configured) {
         let why = "the guest does not report how much memory it needs, and its configured balloon is smaller than the \
                    present one; if this lasts, stop the VM or set `balloon` yourself";

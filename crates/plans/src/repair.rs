@@ -1,7 +1,7 @@
 //! The repair of a VM's next start, which `prepare`, `rightsize` and `release` share.
 
 use vm_autoscale_cluster::{Repair, SharedFiles};
-use vm_autoscale_model::{Mib, memory_margin};
+use vm_autoscale_model::{Mib, pressure_margin};
 
 use crate::{Inputs, Refusal, Step};
 
@@ -18,7 +18,7 @@ pub(crate) fn repair_steps(inputs: &Inputs<'_, impl SharedFiles>) -> Result<Vec<
         && let Ok(readings) = inputs.vm_or_error()?
     {
         let size = guest.config.memory_given();
-        let fits = |need: Mib| need + memory_margin(need, size) <= size;
+        let fits = |need: Mib| need + pressure_margin(need, size) <= size;
         if readings.balloon() > Some(size) && readings.need(&guest.config).is_ok_and(fits) {
             steps.push(Step::LowerBalloon(size));
         }
