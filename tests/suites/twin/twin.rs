@@ -367,10 +367,23 @@ fn a_command_during_a_restart_commits_no_memory_twice() {
     }
 }
 
+/// On the first day, the guest is an auto-ballooned VM. On the second, it is a container, and all free memory is set aside.
 #[test]
-fn an_opted_out_vm_gets_its_memory_back_beside_an_unmanaged_auto_ballooned_one() {
-    let findings = run(&generate::with_opt_outs(&generate::day(100_026))).with_agent;
-    assert!(first_of(&findings, Kind::OptedOutStaysReduced).is_none());
+fn an_opted_out_guest_gets_its_memory_back_beside_an_unmanaged_auto_ballooned_vm() {
+    for seed in [100_026, 100_224] {
+        let findings = run(&generate::with_opt_outs(&generate::day(seed))).with_agent;
+        assert!(first_of(&findings, Kind::OptedOutStaysReduced).is_none());
+    }
+}
+
+/// On the first day, the configured size lacks a part of the margin. On the second, the VM has grown to its ceiling while the size of
+/// `rightsize` is pending.
+#[test]
+fn a_small_vm_has_its_configured_size_after_an_undo_and_a_release() {
+    for seed in [100_039, 100_927] {
+        let findings = run(&generate::small_day(seed)).with_agent;
+        assert!(first_of(&findings, Kind::GuestKeepsMore).is_none());
+    }
 }
 
 #[test]
