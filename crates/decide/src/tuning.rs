@@ -17,6 +17,8 @@ pub(crate) const AT_REST: Duration = Duration::from_secs(5);
 pub(crate) const RECLAIM_SHOWS: Duration = Duration::from_secs(5);
 /// How long the scale-up after a deflation waits for free memory. After that, a guest that has not deflated further may shrink.
 pub(crate) const FOLLOWS_DEFLATION: Duration = Duration::from_secs(600);
+/// How long the agent repeats a target that moves no balloon. QEMU does not report the target, so a failed attempt does not show.
+pub(crate) const REPEATS_TARGET: Duration = Duration::from_secs(30);
 /// The delay until the file gets a size that the agent has set. In a rise, the next scale-up comes first.
 pub(crate) const FILE_FOLLOWS_AFTER: Duration = Duration::from_secs(2);
 /// The same for a size of unknown origin, which may be a balloon that is still inflating.

@@ -18,7 +18,7 @@ pub struct Reclaimed {
     pub targets: BTreeMap<VmId, MemoryTarget>,
     /// The values that the configuration files lack, and can get now.
     pub file_updates: Vec<(VmId, FileUpdate)>,
-    /// The balloons that are about to take memory which the guest has come to need, each with the size that it keeps.
+    /// The balloons that would take memory which the guest has come to need, each with the size that it keeps.
     pub outdated_shrinks: Vec<LiveSize>,
     /// The changes that return as much as the node has, if the agent stops now.
     pub at_stop: Vec<Change>,

@@ -376,6 +376,12 @@ fn an_opted_out_guest_gets_its_memory_back_beside_an_unmanaged_auto_ballooned_vm
     }
 }
 
+#[test]
+fn an_opted_out_vm_keeps_the_memory_that_it_has_taken_from_its_balloon() {
+    let findings = run(&generate::with_opt_outs(&generate::day(100_034))).with_agent;
+    assert!(first_of(&findings, Kind::OptedOutStaysReduced).is_none());
+}
+
 /// On the first day, the configured size lacks a part of the margin. On the second, the VM has grown to its ceiling while the size of
 /// `rightsize` is pending.
 #[test]

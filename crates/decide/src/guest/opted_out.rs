@@ -10,7 +10,7 @@ use vm_autoscale_model::{
     Resource, Shrink, Size, Snapshot, VmSettings, VmView,
 };
 
-use crate::learned::{Learned, size_at_start};
+use crate::learned::{BalloonState, Learned, size_at_start};
 use crate::readings::is_set_by_agent;
 
 /// The settings with which `resource` of `vm` returns to its configured size, if it has opted out and is still below that. `own` are
@@ -34,7 +34,8 @@ pub(super) fn settings_for_return(
             learned.state_mut(vm.id, resource).was_automatic = Some(false);
         }
     }
-    let was_automatic = &mut learned.state_mut(vm.id, resource).was_automatic;
+    let state = learned.state_mut(vm.id, resource);
+    let was_automatic = &mut state.was_automatic;
     if own.is_some_and(|own| is_automatic(own, resource)) {
         *was_automatic = Some(true);
         return None;
@@ -50,7 +51,7 @@ pub(super) fn settings_for_return(
     let settings = match resource {
         _ if !is_agents => None,
         Resource::Cpu => for_cpu(vm, own),
-        Resource::Memory => for_memory(vm, own),
+        Resource::Memory => for_memory(vm, own, &state.balloon),
     };
     if settings.is_none() && is_size_known(vm, snapshot) {
         *was_automatic = Some(false);
@@ -124,7 +125,7 @@ fn for_cpu(vm: &VmView, own: Option<&VmSettings>) -> Option<VmSettings> {
     Some(settings)
 }
 
-fn for_memory(vm: &VmView, own: Option<&VmSettings>) -> Option<VmSettings> {
+fn for_memory(vm: &VmView, own: Option<&VmSettings>, balloon: &BalloonState) -> Option<VmSettings> {
     let configured = vm.configured_options.most_memory();
     let size = own.map_or(configured, |own| {
         Limits::new(own, &vm.configured_options)
@@ -140,7 +141,10 @@ fn for_memory(vm: &VmView, own: Option<&VmSettings>) -> Option<VmSettings> {
         is_below(state, size.into())
             || Size::from(size_at_start(vm)) + state.stops.finest_step() <= size.into()
     });
-    (is_set_by_agent(vm) && is_reduced).then(|| {
+    let has_lower_target = balloon
+        .outgrown_target(vm)
+        .is_some_and(|target| target < size);
+    (is_set_by_agent(vm) && is_reduced || has_lower_target).then(|| {
         let mut settings = built_in(own);
         settings.memory.max = Some(size);
         settings

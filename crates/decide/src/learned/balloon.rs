@@ -12,6 +12,7 @@
 //! | pvestatd can move the balloon | follows the size | auto-ballooning; the agent, if it has set a target since |
 //! | the guest reboots, which empties the balloon until its driver runs | stays | stays |
 //! | a guest with `deflate-on-oom` takes memory | stays, until the agent raises it | stays |
+//! | such a guest has opted out, and its size is at rest | the size | stays |
 //! | the size moves past the target or away from it in any other way | the size | unknown |
 //! | the agent restarts, or the VM migrates in | the stored target if the guest has that size; otherwise the size | as stored; otherwise unknown |
 //!
@@ -304,6 +305,21 @@ impl BalloonState {
     pub(crate) fn has_deflated(&self) -> bool {
         self.seen
             .is_some_and(|seen| matches!(seen.deflation, Deflation::Confirmed(_)))
+    }
+
+    /// The agent's target, if `vm` has taken more than that with `deflate-on-oom`. Its driver returns to it at the guest's next reboot.
+    pub(crate) fn outgrown_target(&self, vm: &VmView) -> Option<Mib> {
+        let balloon = &vm.memory.balloon;
+        let target = self.seen_of(vm).and(self.target.as_ref())?;
+        let is_outgrown = balloon.deflates_on_oom && balloon.actual.get()? > target.size + Mib(1);
+        (is_outgrown && target.set_by == SetBy::Agent).then_some(target.size)
+    }
+
+    /// Stores that the agent has raised the target to the `size` that the guest has taken.
+    pub(crate) fn record_taken_size(&mut self, size: Mib) {
+        if let Some(target) = &mut self.target {
+            target.size = size;
+        }
     }
 
     /// Whether the balloon has made the guest reclaim memory between its statistics of `before` and of `read`.

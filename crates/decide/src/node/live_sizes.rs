@@ -18,6 +18,7 @@ use crate::guest::methods::{UsableMethod, usable_method};
 use crate::guest::proposal::Proposal;
 use crate::learned::{Learned, ResourceLearned, size_at_start};
 use crate::readings::is_set_by_agent;
+use crate::tuning::{AT_REST, REPEATS_TARGET};
 
 /// The part of the plan for the guests with these `proposals` and `changes`. `node` is `None` if its memory is unknown.
 pub(crate) fn live_sizes(
@@ -61,6 +62,14 @@ pub(crate) fn live_sizes(
             .extend(guest.outdated_shrink(is_node_running_out, now));
 
         let own = Vec::from_iter(changes.iter().filter(|change| change.vm == vm.id));
+        if let Some(taken) = guest.taken_size(now).filter(|_| own.is_empty()) {
+            all.outdated_shrinks.push(taken);
+            if state.balloon.rested(now) >= REPEATS_TARGET {
+                let balloon = &mut learned.state_mut(vm.id, Resource::Memory).balloon;
+                balloon.record_taken_size(taken.size);
+            }
+            continue;
+        }
         let is_edited = learned
             .manual_edit_hold(vm.id, Resource::Memory, now, |_| true)
             .is_some();
@@ -145,6 +154,23 @@ impl Guest<'_> {
             vm: vm.id,
             method: self.method.method,
             size,
+            is_lasting: false,
+        })
+    }
+
+    /// The size that a VM has taken with `deflate-on-oom` after it has opted out. No scale-up raises the target that far, and nothing
+    /// would return the memory once the driver had gone back to the old target.
+    fn taken_size(&self, now: Moment) -> Option<LiveSize> {
+        let (vm, balloon) = (self.vm, &self.state.balloon);
+        balloon.outgrown_target(vm)?;
+        // A reboot also empties the balloon. The guest then sends no statistics, and the old target still counts.
+        self.proposal.verdict.wanted?;
+        let (size, target) = balloon.size_and_target(vm, now)?;
+        let is_at_rest = size == target && balloon.rested(now) >= AT_REST * 2;
+        (self.proposal.has_opted_out && is_at_rest).then(|| LiveSize {
+            vm: vm.id,
+            method: self.method.method,
+            size: self.method.position.to_mib(),
             is_lasting: false,
         })
     }

@@ -360,3 +360,29 @@ fn the_file_of_a_reduced_container_is_not_written_while_its_need_nears_the_size(
     assert!(!updates_file_of_container(&[510, 605, 700], false));
     assert!(updates_file_of_container(&[510, 605, 700, 700], false));
 }
+
+#[test]
+fn the_target_of_an_opted_out_vm_follows_a_deflation_but_not_a_reboot() {
+    for (has, keeps) in [(16_384, None), (8192, Some(Mib(8192)))] {
+        let mut harness = reclaimed(1000);
+        let vm = harness.vm(101);
+        vm.memory.balloon.deflates_on_oom = true;
+        vm.configured_options.balloon = Some(Mib(8192));
+        vm.configured_options.shares = Some(0);
+        harness.tick();
+        ended(&mut harness, (8192, 4096), Outcome::Applied);
+        harness.vm(101).tags.clear();
+        harness.vm(101).memory.balloon.actual = known(&harness, has);
+        // A rebooting guest does not touch the memory of its empty balloon.
+        harness.vm(101).memory.resident = known(&harness, keeps.map_or(4096, |size| size.0));
+        let mut after = |seconds| {
+            wait(&mut harness, seconds);
+            let raised = harness.tick().reclaimed.outdated_shrinks;
+            raised.first().map(|it| it.size)
+        };
+        assert_eq!([after(5), after(15)], [None, keeps], "{has}");
+        if keeps.is_some() {
+            assert_eq!([after(20), after(5)], [keeps, None]);
+        }
+    }
+}
