@@ -374,7 +374,7 @@ fn the_target_of_an_opted_out_vm_follows_a_deflation_but_not_a_reboot() {
         harness.vm(101).tags.clear();
         harness.vm(101).memory.balloon.actual = known(&harness, has);
         // A rebooting guest does not touch the memory of its empty balloon.
-        harness.vm(101).memory.resident = known(&harness, keeps.map_or(4096, |size| size.0));
+        harness.vm(101).memory.touched = known(&harness, keeps.map_or(4096, |size| size.0));
         let mut after = |seconds| {
             wait(&mut harness, seconds);
             let raised = harness.tick().reclaimed.outdated_shrinks;
