@@ -148,6 +148,10 @@ fn a_line_of_a_later_version_stays_and_is_named() {
     node.write_config(GIVES);
     let daemon = node.daemon();
     applied(&daemon, 101, "cpu");
+    // A decision names the line only if it prevents a change, and the copy can come to want one later than VM 101.
+    daemon.eventually("the copy wants more vCPUs", |state| {
+        state["vms"][1]["cpu"]["wanted"].as_f64() > Some(2.0)
+    });
     decides(&daemon, 2);
     // Without shared data, the line is the only record of the configured sizes.
     assert_eq!(node.vm(102).vcpus, 2);
