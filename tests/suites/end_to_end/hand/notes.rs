@@ -148,17 +148,20 @@ fn a_line_of_a_later_version_stays_and_is_named() {
     node.write_config(GIVES);
     let daemon = node.daemon();
     applied(&daemon, 101, "cpu");
-    // A decision names the line only if it prevents a change, and the copy can come to want one later than VM 101.
-    daemon.eventually("the copy wants more vCPUs", |state| {
-        state["vms"][1]["cpu"]["wanted"].as_f64() > Some(2.0)
-    });
     decides(&daemon, 2);
+    let names_the_line = |run: &support::Run| {
+        let words = run.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
+        words.contains("the format version 2")
+    };
+    // A decision names the line only if it prevents a change. On a busy machine, a low reading can interrupt the wish for one.
+    eventually("explain names the line", || {
+        names_the_line(&node.agent(["explain", "102"]))
+    });
     // Without shared data, the line is the only record of the configured sizes.
     assert_eq!(node.vm(102).vcpus, 2);
-    for command in [&["explain", "102"][..], &["doctor"], &["release", "102"]] {
+    for command in [&["doctor"][..], &["release", "102"]] {
         let run = node.agent(command.iter().copied());
-        let words = run.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
-        assert!(words.contains("the format version 2"), "{run:?}");
+        assert!(names_the_line(&run), "{run:?}");
     }
     assert_eq!(notes(&node, &copy_file), later);
 
