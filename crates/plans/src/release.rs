@@ -364,8 +364,8 @@ fn has_lower_target<F>(inputs: &Inputs<'_, F>, size: Mib) -> Result<bool, Refusa
     Ok(target.is_some_and(|target| *target + Mib(1) < size))
 }
 
-/// The least size to which a release may move the balloon of `guest`, if that is known. The guest need not have its whole
-/// margin, because it has none without the agent either.
+/// The least size to which a release may move the balloon of `guest`, if that is known. Half of the margin is enough, because
+/// a guest that lacks only the other half is not under memory pressure.
 ///
 /// # Errors
 /// The release would take memory from a guest whose need is unknown.

@@ -307,7 +307,8 @@ impl BalloonState {
             .is_some_and(|seen| matches!(seen.deflation, Deflation::Confirmed(_)))
     }
 
-    /// The agent's target, if `vm` has taken more than that with `deflate-on-oom`. Its driver returns to it at the guest's next reboot.
+    /// The agent's target, if `vm` has taken more than that with `deflate-on-oom`. The balloon driver goes back to this target at the
+    /// guest's next reboot.
     pub(crate) fn outgrown_target(&self, vm: &VmView) -> Option<Mib> {
         let balloon = &vm.memory.balloon;
         let target = self.seen_of(vm).and(self.target.as_ref())?;
