@@ -60,9 +60,11 @@ impl fmt::Display for Overcommit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let shown = |size| (self.ratio(size) * 100.0).round() / 100.0;
         let (ratio, safe) = (shown(self.configured_mib), shown(self.safe_mib));
-        match ratio > 1.0 {
-            true => write!(f, "Overcommitted {ratio} times; safe up to {safe}"),
-            false => write!(f, "Not overcommitted ({ratio} times); safe up to {safe}"),
+        if ratio > 1.0 {
+            write!(f, "Overcommitted {ratio:.2} times")?;
+        } else {
+            write!(f, "Not overcommitted ({ratio:.2} times)")?;
         }
+        write!(f, "; safe up to {safe:.2} times")
     }
 }

@@ -404,9 +404,9 @@ fn offer_deflation(
         _ if next.deflate_on_oom == Some(true) => DeflateOnOom::Present,
         _ if matches!(advice.start, Start::Refused | Start::Unknown) => DeflateOnOom::Unavailable,
         Some(why) => {
-            advice
-                .not_advised
-                .extend(is_wanted.then(|| format!("deflate-on-oom: {why}")));
+            advice.not_advised.extend(
+                is_wanted.then(|| format!("the VM does not get deflate-on-oom, because {why}")),
+            );
             DeflateOnOom::Unavailable
         }
         None if is_wanted => {

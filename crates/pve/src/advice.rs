@@ -156,7 +156,8 @@ impl Advice {
 
     /// Notes that `what`, which would let `resource` grow further, is not advised.
     pub fn refuse(&mut self, resource: Resource, what: &str, why: String) {
-        self.not_advised.push(format!("{what}: {why}"));
+        self.not_advised
+            .push(format!("the VM does not get {what}, because {why}"));
         self.obstacles.entry(resource).or_insert(why);
     }
 

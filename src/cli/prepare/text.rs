@@ -166,7 +166,7 @@ fn state(prepared: &Prepared) -> String {
         ),
         _ if is_undo => "undone".to_owned(),
         _ if !prepared.warnings.is_empty() => "see the warning".to_owned(),
-        _ if !prepared.done && !prepared.not_advised.is_empty() => "see \"Not advised\"".to_owned(),
+        _ if !prepared.done && !prepared.not_advised.is_empty() => "see the obstacle".to_owned(),
         _ => "its limits need no change".to_owned(),
     }
 }
@@ -253,7 +253,7 @@ fn remarks(prepared: &Prepared) -> impl Iterator<Item = (&'static str, String)> 
     let not_advised = prepared
         .not_advised
         .iter()
-        .map(|why| ("Not advised", why.clone()));
+        .map(|why| ("Obstacle", why.clone()));
     let unknown = prepared
         .not_known
         .iter()

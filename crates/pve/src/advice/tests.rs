@@ -261,17 +261,18 @@ fn dimms_are_advised_only_as_far_as_vhost_allows_and_the_remedy_is_named() {
         advise(&config, places, wish(6), Methods::DIMMS)
     };
     let mut places = places(6, &[("pve2", Some(6))]);
-    for (mib, is_advised, start) in [
-        (8192, true, "memory above 41 GiB: "),
-        (41_984, false, "memory hotplug: "),
-        (61_440, false, "memory hotplug: "),
+    for (mib, is_advised, what) in [
+        (8192, true, "memory above 41 GiB"),
+        (41_984, false, "memory hotplug"),
+        (61_440, false, "memory hotplug"),
     ] {
         let advice = of(mib, &places);
         assert_eq!(words(&advice).contains("numa=1"), is_advised, "{advice:?}");
         let [why] = &advice.not_advised[..] else {
             panic!("{advice:?}")
         };
-        assert!(why.starts_with(start) && why.contains(remedy), "{why}");
+        let start = format!("the VM does not get {what}, because ");
+        assert!(why.starts_with(&start) && why.contains(remedy), "{why}");
         assert!(!advice.not_known.concat().contains("max_mem_regions"));
     }
 

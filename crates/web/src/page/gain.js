@@ -41,7 +41,7 @@ function basis(nodes, {freeable, freeableLive}) {
 /** @param {{configured_mib: number, capacity_mib: number, safe_mib: number}} memory */
 function overcommit(memory) {
   const [ratio, safe] = [memory.configured_mib, memory.safe_mib].map((size) => Math.round(100 * size / (memory.capacity_mib || 1)) / 100);
-  return `${ratio > 1 ? 'Overcommitted' : 'Not overcommitted'}: configured memory is ${ratio} times the capacity; safe up to ${safe}`;
+  return `${ratio > 1 ? 'Overcommitted' : 'Not overcommitted'}: configured memory is ${ratio.toFixed(2)} times the capacity; safe up to ${safe.toFixed(2)} times`;
 }
 
 /** @param {{nodes: Node[], more: Overview['more_guests']}} props */

@@ -167,7 +167,7 @@ function Explained({of, trend}) {
   const {acts_when, peaks = []} = of;
   return html`<ul class="explained">
     ${of.why && html`<li><strong><${TextWithCommands} text=${sentence(of.why)} />.</strong></li>`}
-    ${acts_when && html`<li>Next change if${' '}<${TextWithCommands} text=${acts_when} />.</li>`}
+    ${acts_when && html`<li>The agent acts when${' '}<${TextWithCommands} text=${acts_when} />.</li>`}
     ${peaks.map((peak) => html`<li>Usually needs ${tagged(peak.needs)} from ${peak.at}, ${peak.days}.</li>`)}
     ${trend?.reaches_max && html`<li>If its need continues to grow, it reaches the maximum about <${Time} at=${trend.reaches_max} />.</li>`}
   </ul>`;

@@ -321,7 +321,7 @@ fn each_view_fits_each_screen_and_passes_the_accessibility_check() {
         browser.go_as(ROOT, &site.url());
         for (view, says) in [
             ("", "102 mail"),
-            ("vm/101", "Next change if"),
+            ("vm/101", "The agent acts when"),
             ("events", "Each change"),
             ("ledger", "Save as CSV"),
             ("cluster", "Reclaimed"),
