@@ -1,10 +1,10 @@
-//! The upper bounds on the rates of failures. They hold for the default seeds; [`Kind::is_forbidden`] holds for any.
+//! The upper bounds on the rates of failures. They hold for the seeds 1 to 100; [`Kind::is_forbidden`] holds for any.
 //!
 //! A bound is about a quarter above its rate, and leaves room for one more case.
 
 use vm_autoscale_twin::Run;
 use vm_autoscale_twin::judge::{Findings, GuestCause, Kind, Rise};
-use vm_autoscale_twin::summary::lost_rises;
+use vm_autoscale_twin::summary::{changes_of_a_guest, excess_of_a_guest, lost_rises};
 
 /// The rates of a group of days, or their bounds.
 #[derive(Debug, Clone, Copy)]
@@ -21,26 +21,29 @@ pub(crate) struct Rates {
     /// Scale-ups without a need, `make-room` in vain, and sizes that a release leaves for a reason.
     oddities: f64,
     changes_a_day: f64,
+    /// For each managed guest and day. The excess is in GiB-hours above both the configured size and the peak.
+    changes_of_a_guest: f64,
+    excess_of_a_guest: f64,
 }
 
 /// The bounds of each group, in the order of the fields of [`Rates`].
 #[rustfmt::skip]
-const BOUNDS: &[(&str, [f64; 8])] = &[
-    ("yes",           [  0.0,   5.0,   1.0,   4.0,   5.0,   5.0,   5.0,   3.0]),
-    ("balloon, slow", [  4.0,   4.0,   1.0,   4.0,   4.0,   4.0,   4.0,  24.0]),
-    ("balloon, fast", [  3.0,   3.0,   3.0,   4.0,   9.0,   3.0,   3.0,  25.0]),
-    ("plain",         [  4.0,   4.0,  11.0, 100.0,  38.0,   4.0,  10.0,  60.0]),
-    ("swap",          [  3.0,  34.0,  14.0, 100.0, 147.0,   9.0,  15.0, 119.0]),
-    ("deflate",       [  4.0,  13.0,  12.0,   4.0, 118.0,  19.0,   4.0, 159.0]),
-    ("sizes fit",     [  0.0,   5.0,   8.0,  93.0,  38.0,  10.0,   5.0,  26.0]),
-    ("overcommitted", [ 57.0,   2.0,  33.0, 100.0, 505.0,  53.0,  17.0, 253.0]),
-    ("roomy",         [  0.0,   3.0,   2.0,  27.0,   3.0,   5.0,   3.0,  25.0]),
-    ("fit, KVM",      [  0.0,   5.0,   7.0,  75.0,  38.0,  10.0,   5.0,  26.0]),
-    ("overcom., KVM", [ 36.0,   8.0,  22.0, 100.0, 277.0,  22.0,  29.0, 204.0]),
-    ("roomy, KVM",    [  0.0,   3.0,   2.0,   8.0,   5.0,   3.0,   3.0,  26.0]),
-    ("opt-outs",      [ 57.0,  10.0,  14.0, 100.0, 180.0,  10.0,  52.0, 107.0]),
-    ("small, fit",    [  0.0,   3.0,   4.0,  42.0,   7.0,   3.0,  38.0,  13.0]),
-    ("small, overcom.", [ 16.0, 25.0, 13.0,  88.0,  52.0,   8.0,  79.0,  17.0]),
+const BOUNDS: &[(&str, [f64; 10])] = &[
+    ("yes",           [  0.0,   5.0,   1.0,   4.0,   5.0,   5.0,   5.0,   3.0, 99.0, 99.0]),
+    ("balloon, slow", [  4.0,   4.0,   1.0,   4.0,   4.0,   4.0,   4.0,  24.0, 99.0, 99.0]),
+    ("balloon, fast", [  3.0,   3.0,   3.0,   4.0,   9.0,   3.0,   3.0,  25.0, 99.0, 99.0]),
+    ("plain",         [  4.0,   4.0,  11.0, 100.0,  38.0,   4.0,  10.0,  60.0, 99.0, 99.0]),
+    ("swap",          [  3.0,  34.0,  14.0, 100.0, 147.0,   9.0,  15.0, 119.0, 99.0, 99.0]),
+    ("deflate",       [  4.0,  13.0,  12.0,   4.0, 118.0,  19.0,   4.0, 159.0, 99.0, 99.0]),
+    ("sizes fit",     [  0.0,   5.0,   8.0,  93.0,  38.0,  10.0,   5.0,  26.0, 99.0, 99.0]),
+    ("overcommitted", [ 57.0,   2.0,  33.0, 100.0, 505.0,  53.0,  17.0, 253.0, 99.0, 99.0]),
+    ("roomy",         [  0.0,   3.0,   2.0,  27.0,   3.0,   5.0,   3.0,  25.0, 99.0, 99.0]),
+    ("fit, KVM",      [  0.0,   5.0,   7.0,  75.0,  38.0,  10.0,   5.0,  26.0, 99.0, 99.0]),
+    ("overcom., KVM", [ 36.0,   8.0,  22.0, 100.0, 277.0,  22.0,  29.0, 204.0, 99.0, 99.0]),
+    ("roomy, KVM",    [  0.0,   3.0,   2.0,   8.0,   5.0,   3.0,   3.0,  26.0, 99.0, 99.0]),
+    ("opt-outs",      [ 57.0,  10.0,  14.0, 100.0, 180.0,  10.0,  52.0, 107.0, 99.0, 99.0]),
+    ("small, fit",    [  0.0,   3.0,   4.0,  42.0,   7.0,   3.0,  38.0,  13.0, 99.0, 99.0]),
+    ("small, overcom.", [ 16.0, 25.0, 13.0,  88.0,  52.0,   8.0,  79.0,  17.0, 99.0, 99.0]),
 ];
 
 impl Rates {
@@ -80,10 +83,12 @@ impl Rates {
                 )
             }),
             changes_a_day: in_100_days(&|findings| findings.changes) / 100.0,
+            changes_of_a_guest: changes_of_a_guest(runs),
+            excess_of_a_guest: excess_of_a_guest(runs),
         }
     }
 
-    fn named(self) -> [(&'static str, f64); 8] {
+    fn named(self) -> [(&'static str, f64); 10] {
         [
             ("% of the days have a host kill", self.days_with_host_kill),
             (
@@ -102,12 +107,17 @@ impl Rates {
             ("flaps in 100 days", self.flaps),
             ("oddities in 100 days", self.oddities),
             ("changes a day", self.changes_a_day),
+            ("changes for each guest and day", self.changes_of_a_guest),
+            (
+                "GiB-hours for each guest and day are above its size and its peak",
+                self.excess_of_a_guest,
+            ),
         ]
     }
 
     /// The rates as a row of [`BOUNDS`].
     pub(crate) fn row(self, group: &str) -> String {
-        format!("({group:?}, {:.1?})", self.named().map(|(_, rate)| rate))
+        format!("({group:?}, {:.2?})", self.named().map(|(_, rate)| rate))
     }
 
     /// One line for each rate that is above its bound for `group`.
@@ -123,7 +133,7 @@ impl Rates {
             .filter(|((_, rate), bound)| rate > bound);
         exceeded
             .map(|((what, rate), bound)| {
-                format!("{group}: {rate:.1} {what}; the bound is {bound}\n")
+                format!("{group}: {rate:.2} {what}; the bound is {bound}\n")
             })
             .collect()
     }

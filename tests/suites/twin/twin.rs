@@ -1,9 +1,10 @@
-//! A hundred generated days, each with the agent and without it. See docs/dev/twin.md.
+//! Generated days, each with the agent and without it. See docs/dev/twin.md.
 
 #![allow(clippy::unwrap_used, reason = "what fails here fails the test")]
 
 mod gate;
 mod rates;
+mod stored;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -21,7 +22,9 @@ use vm_autoscale_twin::judge::{Failure, Findings, Kind};
 use vm_autoscale_twin::summary::Summary;
 use vm_autoscale_twin::{Run, density, run, run_every_second, run_until, shortest};
 
-const DEFAULT_SEEDS: Range<u64> = 1..101;
+const DEFAULT_SEEDS: Range<u64> = 1..9;
+/// The seeds for which the bounds hold. `.ci/run` plays them.
+const BOUNDED_SEEDS: Range<u64> = 1..101;
 
 /// The kinds of nodes for which the product states a limit of overcommit.
 const NODES: [(&str, Protection); 3] = [
@@ -109,7 +112,7 @@ fn describe_shortest(day: &Day, findings: &Findings, kind: Kind) -> String {
 /// A day with its two runs, and the heading of its column.
 type Played = (&'static str, Day, Run);
 
-/// Prints the summary of the `days` under these `headings`. Fails for a forbidden failure, and with the default seeds for a rate above its bound.
+/// Prints the summary of the `days` under these `headings`. Fails for a forbidden failure, and with [`BOUNDED_SEEDS`] for a rate above its bound.
 fn check(
     title: &str,
     headings: &[&str],
@@ -149,12 +152,15 @@ fn check(
         }
         if is_forbidden || shown.split(',').any(|name| name == format!("{kind:?}")) {
             println!("{}", report(day, &run.with_agent, kind));
+            if let Some(file) = std::env::var_os("TWIN_STORE") {
+                std::fs::write(file, stored::text(day)).unwrap();
+            }
         }
     }
     for (heading, runs) in groups {
         let rates = Rates::of(&runs);
         println!("{}", rates.row(heading));
-        if seeds() == DEFAULT_SEEDS {
+        if seeds() == BOUNDED_SEEDS {
             wrong += &rates.above_bounds(heading);
         }
     }
@@ -348,47 +354,6 @@ fn density() {
             density::WITHOUT_AGENT
         );
         assert!(counts.iter().all(|count| *count > density::WITHOUT_AGENT));
-    }
-}
-
-/// On this day, a tool deletes `shares` in a released VM, pvestatd raises the VM to its ceiling, and a second release follows.
-#[test]
-fn a_repair_of_shares_takes_back_what_auto_ballooning_gave() {
-    let findings = run(&generate::day(238_996_856_550)).with_agent;
-    assert!(first_of(&findings, Kind::CommandOvercommits).is_none());
-}
-
-/// On the first day, `rightsize` raises a VM while a neighbour is in a power cycle. On the second, a VM is released while it reboots.
-#[test]
-fn a_command_during_a_restart_commits_no_memory_twice() {
-    for seed in [910_050, 916_788_757_844] {
-        let findings = run(&generate::day(seed)).with_agent;
-        assert!(first_of(&findings, Kind::CommandOvercommits).is_none());
-    }
-}
-
-/// On the first day, the guest is an auto-ballooned VM. On the second, it is a container, and all free memory is set aside.
-#[test]
-fn an_opted_out_guest_gets_its_memory_back_beside_an_unmanaged_auto_ballooned_vm() {
-    for seed in [100_026, 100_224] {
-        let findings = run(&generate::with_opt_outs(&generate::day(seed))).with_agent;
-        assert!(first_of(&findings, Kind::OptedOutStaysReduced).is_none());
-    }
-}
-
-#[test]
-fn an_opted_out_vm_keeps_the_memory_that_it_has_taken_from_its_balloon() {
-    let findings = run(&generate::with_opt_outs(&generate::day(100_034))).with_agent;
-    assert!(first_of(&findings, Kind::OptedOutStaysReduced).is_none());
-}
-
-/// On the first day, the configured size lacks a part of the margin. On the second, the VM has grown to its ceiling while the size of
-/// `rightsize` is pending.
-#[test]
-fn a_small_vm_has_its_configured_size_after_an_undo_and_a_release() {
-    for seed in [100_039, 100_927] {
-        let findings = run(&generate::small_day(seed)).with_agent;
-        assert!(first_of(&findings, Kind::GuestKeepsMore).is_none());
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 /// The second at which the admin releases all guests and takes their preparation back.
 pub const END: u32 = 24 * 3600;
 /// The memory that the node itself uses.
@@ -20,7 +22,8 @@ pub const FIXED: &str = "autoscale-fixed";
 /// The speed at which an ordinary job on KVM fills the page cache of its guest, in MiB a second.
 pub const CACHES_FILL: i64 = 300;
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(bound(deserialize = "'de: 'static"))]
 pub struct Day {
     pub seed: u64,
     /// Whether the node has the memory for its reserve and for the configured sizes of all guests that ever run.
@@ -42,7 +45,7 @@ pub struct Day {
 }
 
 /// The speeds of a balloon in MiB a second.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BalloonSpeed {
     pub name: &'static str,
     pub takes_free: i64,
@@ -73,7 +76,7 @@ impl BalloonSpeed {
 }
 
 /// A VM or a container as the admin created it.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Guest {
     pub id: u32,
     pub memory: i64,
@@ -96,7 +99,7 @@ pub struct Guest {
     pub begins: Begins,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum System {
     Linux,
     Windows,
@@ -107,7 +110,7 @@ pub enum System {
 }
 
 /// The place of a guest at midnight.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Begins {
     Running,
     Stopped,
@@ -117,13 +120,13 @@ pub enum Begins {
     },
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Event {
     pub at: u32,
     pub what: What,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub enum What {
     /// A program allocates `mib` at `speed` MiB a second, keeps it for `lasts` seconds, and ends.
     Rise {
@@ -186,7 +189,7 @@ pub enum What {
 }
 
 /// A condition that hinders the agent for a while.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Trouble {
     /// The lock of a backup. For a stopped VM, `vzdump` also starts a QEMU that never executes the guest.
     Backup {
@@ -203,7 +206,7 @@ pub enum Trouble {
     Pause,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Edit {
     /// As each update by Telmate's Terraform provider does.
     DeleteShares,
@@ -214,7 +217,7 @@ pub enum Edit {
 }
 
 /// The ways in which an admin tells the agent to leave a guest alone.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OptOut {
     ExcludingTag,
     TagRemoved,
@@ -240,7 +243,7 @@ impl OptOut {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     Manage,
     Release,

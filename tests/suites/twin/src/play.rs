@@ -60,6 +60,9 @@ impl<'a> Play<'a> {
             world.stirred = END;
         }
         agent.step(world, &mut self.judge);
+        self.judge
+            .check_warnings(world, |vm| agent.warns_of_edited_ceiling(vm));
+        self.judge.count_excess(world);
     }
 
     /// The guests whose release has not ended.
@@ -91,6 +94,8 @@ impl<'a> Play<'a> {
             findings.log = agent.log;
             findings.changes = agent.changes;
             findings.ticks = agent.ticks;
+            let guests = self.world.day.guests_that_run();
+            findings.managed_guests = guests.filter(|guest| guest.tag.is_some()).count();
         }
         findings
     }

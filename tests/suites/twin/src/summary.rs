@@ -126,6 +126,12 @@ impl fmt::Display for Summary<'_> {
             rise.needs_return
         })?;
         self.sum(f, "changes", |run| run.with_agent.changes)?;
+        self.row(f, "  for each guest and day", |runs| {
+            format!("{:.1}", changes_of_a_guest(runs))
+        })?;
+        self.row(f, "GiB-hours above size and peak, each", |runs| {
+            format!("{:.2}", excess_of_a_guest(runs))
+        })?;
         self.sum(f, "ticks", |run| run.with_agent.ticks)
     }
 }
@@ -134,4 +140,20 @@ impl fmt::Display for Summary<'_> {
 pub fn lost_rises(runs: &[&Run], is_counted: fn(&Rise) -> bool) -> (usize, usize) {
     let counts = runs.iter().map(|run| run.with_agent.lost_rises(is_counted));
     counts.fold((0, 0), |sum, (lost, all)| (sum.0 + lost, sum.1 + all))
+}
+
+/// The mean number of changes for each managed guest and day.
+pub fn changes_of_a_guest(runs: &[&Run]) -> f64 {
+    mean_of_guests(runs, |findings| findings.changes as f64)
+}
+
+/// The mean of [`Findings::excess`] for each managed guest and day, in GiB-hours.
+pub fn excess_of_a_guest(runs: &[&Run]) -> f64 {
+    mean_of_guests(runs, |findings| findings.excess as f64 / 1024.0 / 3600.0)
+}
+
+fn mean_of_guests(runs: &[&Run], value: fn(&Findings) -> f64) -> f64 {
+    let guests: usize = runs.iter().map(|run| run.with_agent.managed_guests).sum();
+    let sum: f64 = runs.iter().map(|run| value(&run.with_agent)).sum();
+    sum / guests.max(1) as f64
 }

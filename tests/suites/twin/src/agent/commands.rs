@@ -2,9 +2,10 @@
 
 use vm_autoscale_cluster::restore::SetCommand;
 use vm_autoscale_cluster::{
-    Occasion, OwnedConfig, VmFacts, adopt_requested_values, is_only_record,
+    Aftermath, Conflict, GuestState, Occasion, OwnedConfig, VmFacts, adopt_requested_values,
+    is_only_record,
 };
-use vm_autoscale_model::{MemoryAccount, Mib, Setting, Settings};
+use vm_autoscale_model::{MemoryAccount, Mib, Setting, Settings, SizeOption};
 use vm_autoscale_plans::{
     CommandReadings, GuestCommand, HeldMemory, Inputs, Needed, Refusal, Step, StepResult,
 };
@@ -13,7 +14,7 @@ use vm_autoscale_pve::{Datacenter, StartNode, StartNodes};
 use super::act::{Executor, lower, raise, update_notes};
 use super::observe::{container_readings, vm_readings};
 use super::{CPUS, DIMM_LIMITS, span};
-use crate::world::{World, moment, node, vm_id};
+use crate::world::{Vm, World, moment, node, vm_id};
 
 fn text(error: impl ToString) -> String {
     error.to_string()
@@ -36,6 +37,20 @@ pub(super) fn repair(world: &mut World<'_>, id: u32, doubts_dimms: bool) -> Resu
     let repaired = guest.repair(&world.files, runs, doubts_dimms);
     world.read_config(id);
     repaired.map(drop).map_err(text)
+}
+
+/// Whether the daemon's check after an edit finds that `balloon` keeps `vm` below its new `memory`.
+pub(super) fn warns_of_edited_ceiling(world: &World<'_>, vm: &Vm<'_>) -> bool {
+    let state = GuestState {
+        is_managed: vm.is_managed(),
+        runs: vm.runs(),
+        doubts_dimms: false,
+    };
+    let found = Aftermath::read(&world.files, &node(), vm_id(vm.guest.id), state);
+    let conflicts = found.unwrap_or_default().next_start.conflicts;
+    conflicts.iter().any(|conflict| {
+        matches!(conflict, Conflict::HeldBack { option, .. } if *option == SizeOption::Balloon)
+    })
 }
 
 /// One command about the guest `id`.

@@ -76,6 +76,8 @@ struct Process {
     retries: BTreeMap<u32, u32>,
     /// The file of each VM at the last check of its next start, and whether it had offline DIMMs.
     next_starts: BTreeMap<u32, (String, bool)>,
+    /// The file of each guest at the last check for warnings, and whether the agent warns that its ceiling was edited.
+    warnings: BTreeMap<u32, (String, bool)>,
     /// The number of rounds, and the findings of the last one.
     rounds: (u32, ClusterFindings),
     /// The configured memory of each guest whose limit the agent had set at the last decision.
@@ -136,6 +138,19 @@ impl Process {
         }
         world.record_rightsize(id, size);
         Ok(())
+    }
+
+    /// Looks for conflicts in the files that have changed, whether their guests are managed or not.
+    fn check_conflicts(&mut self, world: &World<'_>) {
+        for vm in world.vms.iter().filter(|vm| vm.is_here()) {
+            let checked = self.warnings.entry(vm.guest.id).or_default();
+            if checked.0 != vm.text && vm.preparation.needs_warning() {
+                *checked = (
+                    vm.text.clone(),
+                    commands::warns_of_edited_ceiling(world, vm),
+                );
+            }
+        }
     }
 
     /// Repairs the agent's values in the files that have changed.
@@ -242,6 +257,12 @@ impl Agent {
         self.orders.contains(&(vm, command))
     }
 
+    /// Whether the agent warns that an edit of `memory` has not resized `vm`.
+    pub(crate) fn warns_of_edited_ceiling(&self, vm: u32) -> bool {
+        let checked = self.process.as_ref().and_then(|it| it.warnings.get(&vm));
+        checked.is_some_and(|(_, warns)| *warns)
+    }
+
     /// Runs the second of `world`, and shows `judge` what the changes and the commands have done.
     pub(crate) fn step(&mut self, world: &mut World<'_>, judge: &mut Judge) {
         if world.has(Trouble::AgentDown) {
@@ -269,6 +290,7 @@ impl Agent {
             awaits_account: false,
             retries: BTreeMap::new(),
             next_starts: BTreeMap::new(),
+            warnings: BTreeMap::new(),
             rounds: Default::default(),
             hard_limits: Vec::new(),
         });
@@ -358,6 +380,7 @@ impl Agent {
         process.executor.follow_reclaimed(&plan.reclaimed, world);
         process.observer.watch_closely(&plan.reclaimed, world);
         process.check_next_starts(world);
+        process.check_conflicts(world);
         self.last_tick = (now, world.available());
         self.ticks += 1;
     }
@@ -462,7 +485,15 @@ impl Agent {
                     continue;
                 }
                 (_, Some(why)) => Err(why.to_owned().into()),
-                (_, None) => process.run_command(world, &self.settings, id, command),
+                (_, None) => {
+                    let before = world.vm(id).config.clone();
+                    let done = process.run_command(world, &self.settings, id, command);
+                    if done.is_ok() {
+                        let vm = world.vm_mut(id);
+                        vm.preparation.record_command(command, &before, &vm.config);
+                    }
+                    done
+                }
             };
             match &done {
                 Err(Refusal::Needs(_)) => {

@@ -47,12 +47,12 @@ impl Draw {
     }
 
     /// The beginning of an episode. The last hours are free, so that all has ended before the last commands.
-    fn time(&mut self) -> u32 {
+    pub(super) fn time(&mut self) -> u32 {
         self.rng.u32(600..END - 3 * 3600)
     }
 
     /// The guests for which `is_wanted` holds, in a random order.
-    fn guests_where(&mut self, is_wanted: impl Fn(&Guest) -> bool) -> Vec<Guest> {
+    pub(super) fn guests_where(&mut self, is_wanted: impl Fn(&Guest) -> bool) -> Vec<Guest> {
         let wanted = self.day.guests.iter().filter(|guest| is_wanted(guest));
         let mut wanted = Vec::from_iter(wanted.cloned());
         self.rng.shuffle(&mut wanted);
@@ -122,9 +122,14 @@ impl Draw {
             speed: rise_speed(&mut self.rng),
             lasts: self.rng.u32(60..3600),
         };
+        self.add_rise(at, what);
+    }
+
+    /// Adds the rise `what`, unless its guest has another one at that time.
+    pub(super) fn add_rise(&mut self, at: u32, what: What) {
         let end = Event { at, what }.end();
         let overlaps = |other: &Event| {
-            matches!(other.what, What::Rise { vm: it, .. } if it == vm)
+            matches!(other.what, What::Rise { vm, .. } if Some(vm) == what.guest())
                 && other.at <= end
                 && at <= other.end()
         };

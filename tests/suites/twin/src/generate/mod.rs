@@ -1,6 +1,7 @@
-//! Draws a day from a seed: the guests, the `episodes` of the day, and the memory of the node.
+//! Draws a day from a seed: the guests, the `episodes` of the day, the memory of the node, and the `jobs` of the guests.
 
 mod episodes;
+mod jobs;
 mod small;
 
 use fastrand::Rng;
@@ -181,8 +182,9 @@ impl Draw {
         draw.episodes();
         // The guests use what the last releases have given them.
         draw.add(END + 120, What::CachesFill { lasts: 120 });
-        draw.day.events.sort_by_key(|event| event.at);
         draw.day.memory = draw.memory(overcommit);
+        draw.jobs();
+        draw.day.events.sort_by_key(|event| event.at);
         draw.day
     }
 

@@ -21,12 +21,15 @@ pub enum Kind {
     MakeRoomInVain,
     /// A guest that has opted out stays below its configured size, although the agent runs and the node has the memory.
     OptedOutStaysReduced,
+    /// The admin has set `memory` of a prepared VM that has opted out, and no warning says that this is only its ceiling.
+    EditWithoutWarning,
     FileNotRestored,
     GuestNotRestored,
     /// The admin has set a size that the agent had written that day. That looks like a tool which puts a saved value back, so the
     /// earlier configured size stays.
     EditToAgentsSize,
-    /// A guest is below its configured size, which is pending. The command has said so.
+    /// A VM keeps its earlier size until its next power cycle: the node lacked the memory for `rightsize --undo`, or the admin has set
+    /// `memory` while that was the ceiling of a preparation.
     AwaitsPowerCycle,
     /// A guest keeps the memory above its configured size that it has taken by `deflate-on-oom`.
     KeepsDeflatedMemory,
@@ -123,6 +126,7 @@ impl Kind {
             | Self::ReleaseWaits
             | Self::ReleaseNeverEnds
             | Self::OptedOutStaysReduced
+            | Self::EditWithoutWarning
             | Self::FileNotRestored
             | Self::GuestNotRestored
             | Self::KeepsDeflatedMemory

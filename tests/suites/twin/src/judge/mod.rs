@@ -6,9 +6,11 @@
 //! 4. No command commits more memory than the node has.
 //! 5. `make-room` frees the memory for a start, as far as managed VMs have it idle.
 //! 6. After `release` and `prepare --undo`, every file and every running guest is as the admin configured it.
-//! 7. While the agent runs and the node has the memory, no guest that has opted out stays reduced.
+//! 7. While the agent runs and the node has the memory, no guest that has opted out stays reduced, and an edit of its ceiling
+//!    gets a warning.
 
 mod cause;
+mod excess;
 mod kind;
 mod opted_out;
 mod restored;
@@ -79,6 +81,10 @@ pub struct Findings {
     pub log: Vec<(u32, String)>,
     pub changes: usize,
     pub ticks: usize,
+    /// The number of guests that run on this day and have opted in.
+    pub managed_guests: usize,
+    /// The memory that guests have held above both their configured size and their peak, in MiB times seconds.
+    pub excess: i64,
 }
 
 impl Findings {
@@ -149,6 +155,9 @@ pub(crate) struct Judge {
     shrunk: BTreeMap<u32, u32>,
     /// The second from which each guest that has opted out could have had its memory back.
     owed_since: BTreeMap<u32, u32>,
+    /// The second from which the admin is owed a warning about each guest.
+    unwarned_since: BTreeMap<u32, u32>,
+    excess: excess::Excess,
 }
 
 impl Judge {

@@ -25,17 +25,40 @@ impl Judge {
             }
         }
     }
+
+    /// Judges whether the agent `warns` about each opted-out VM whose `memory` the admin has edited in vain.
+    pub(crate) fn check_warnings(&mut self, world: &World<'_>, warns: impl Fn(u32) -> bool) {
+        for vm in world.vms.iter().filter(|vm| vm.has_opted_out) {
+            let id = vm.guest.id;
+            let is_owed =
+                vm.is_here() && vm.preparation.needs_warning() && !world.has(Trouble::AgentDown);
+            if !is_owed || warns(id) {
+                self.unwarned_since.remove(&id);
+            } else if world.now - *self.unwarned_since.entry(id).or_insert(world.now)
+                > RETURNS_WITHIN
+            {
+                self.unwarned_since.remove(&id);
+                let what = format!("guest {id} has no warning with {:?}", vm.text);
+                self.fail(world, Kind::EditWithoutWarning, what);
+            }
+        }
+    }
 }
 
-/// The memory that a guest lacks of its configured size, if it runs here and neither an agent nor pvestatd is to size it.
+/// The memory that a guest lacks of the size that it is owed, if it runs here and neither an agent nor pvestatd is to size it.
 fn lacks(vm: &Vm<'_>) -> i64 {
     let is_left_alone = vm.place == Place::Here
         && vm.runs()
         && !vm.is_managed()
         && !vm.config.auto_ballooning().can_lower();
     let has = vm.qemu.as_ref().map(|qemu| qemu.target).or(vm.usable());
-    has.filter(|_| is_left_alone)
-        .map_or(0, |has| vm.configured_size.min(vm.next_size()) - has)
+    let configured = vm.configured_size.min(vm.next_size());
+    let below_ceiling = vm.preparation.size_below_edited_ceiling();
+    let owed = below_ceiling.map_or(configured, |size| size.min(configured));
+    match has {
+        Some(has) if is_left_alone => owed - has,
+        _ => 0,
+    }
 }
 
 /// The memory that is committed to no guest, beyond the reserve and the largest buffer of three times 4 %.

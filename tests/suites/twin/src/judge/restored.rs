@@ -34,7 +34,7 @@ impl Judge {
             }
             let differences = differences(&vm.configured.text(), &vm.text);
             if !differences.is_empty() {
-                let kind = if vm.was_edited_to_agents_size {
+                let kind = if has_size_from_before_edit(vm) {
                     Kind::EditToAgentsSize
                 } else {
                     Kind::FileNotRestored
@@ -47,21 +47,24 @@ impl Judge {
             let is_ballooned = guest.balloon.is_some() && vm.config.auto_ballooning().can_lower();
             // The agent's balloon can be one MiB below its target.
             let is_small = has + 1 < vm.configured_size.min(vm.next_size()) && !is_ballooned;
-            let kind = match keeps_more(world, vm) {
-                true if vm.lost_shares_unmanaged => Kind::UnmanagedKeepsCeiling,
-                true if qemu.is_some_and(|qemu| qemu.actual > qemu.target) => {
+            let earlier_size =
+                (vm.preparation.size_below_edited_ceiling()).or(vm.before_pending_undo);
+            let kind = if keeps_more(world, vm) {
+                if vm.lost_shares_unmanaged {
+                    Kind::UnmanagedKeepsCeiling
+                } else if qemu.is_some_and(|qemu| qemu.actual > qemu.target) {
                     Kind::KeepsDeflatedMemory
+                } else {
+                    Kind::GuestKeepsMore
                 }
-                true => Kind::GuestKeepsMore,
-                false
-                    if is_small
-                        && (vm.config.is_pending("memory") || vm.has_edited_ceiling)
-                        && vm.config.memory_given().0 as i64 <= has + 1 =>
-                {
-                    Kind::AwaitsPowerCycle
-                }
-                false if is_small || vcpus < guest.cores => Kind::GuestNotRestored,
-                false => continue,
+            } else if vcpus < guest.cores {
+                Kind::GuestNotRestored
+            } else if !is_small {
+                continue;
+            } else if earlier_size.is_some_and(|size| size <= has + 1) {
+                Kind::AwaitsPowerCycle
+            } else {
+                Kind::GuestNotRestored
             };
             let what = format!(
                 "guest {id} keeps {has} MiB and {vcpus} vCPUs with {:?}",
@@ -70,6 +73,15 @@ impl Judge {
             self.fail(world, kind, what);
         }
     }
+}
+
+/// Whether the file is as configured, except that it has the `memory` from before an edit to a size of the agent.
+fn has_size_from_before_edit(vm: &Vm<'_>) -> bool {
+    vm.before_edit_to_agents_size.is_some_and(|size| {
+        let mut expected = vm.configured.clone();
+        expected.set_now("memory", Some(&size.to_string()));
+        differences(&expected.text(), &vm.text).is_empty()
+    })
 }
 
 /// The size of the balloon or the limit of a running guest.
@@ -91,7 +103,7 @@ fn keeps_more(world: &World<'_>, vm: &Vm<'_>) -> bool {
 
 /// The most that `prepare` adds to the configured `size` for a ceiling of twice that, because the kernel loses it for as long as it runs
 /// with the ceiling: its page structures, and the reserves for memory above 4 GiB.
-fn overhead_of_ceiling(size: i64) -> i64 {
+pub(super) fn overhead_of_ceiling(size: i64) -> i64 {
     size / 40 + if size < 4096 { 160 } else { 16 }
 }
 

@@ -132,16 +132,18 @@ impl World<'_> {
     fn edit(&mut self, id: u32, edit: Edit) {
         let (option, value) = edit.option(self.vm(id).guest);
         let was_managed = self.vm(id).is_managed();
+        let (ceiling, configured) = (self.vm(id).config.next().memory, self.vm(id).next_size());
         if self.qm_set(id, &[(option, value.clone())]).is_ok() {
             let vm = self.vm_mut(id);
             vm.has_opted_out |= was_managed && !vm.is_managed();
             vm.configured.set_now(option, value.as_deref());
             vm.lost_shares_unmanaged |= edit == Edit::DeleteShares && !vm.is_managed();
             if let Edit::Memory(size) = edit {
-                vm.was_edited_to_agents_size = vm.agents_sizes.contains(&size);
-                let next = vm.config.next();
-                vm.has_edited_ceiling =
-                    next.shares == Some(0) && (next.memory_given().0 as i64) < size;
+                vm.before_edit_to_agents_size = vm
+                    .agents_sizes
+                    .contains(&size)
+                    .then_some(vm.before_edit_to_agents_size.unwrap_or(configured));
+                vm.preparation.record_edit(ceiling.0 as i64, size);
             }
             if vm.guest.is_container() {
                 vm.configured_size = vm.next_size();

@@ -7,6 +7,7 @@ mod container;
 mod events;
 #[path = "../../../../models/files_in_memory.rs"]
 mod files;
+mod preparation;
 mod programs;
 mod qemu;
 mod qm;
@@ -22,6 +23,7 @@ use crate::day::{
 };
 pub(crate) use container::Container;
 pub(crate) use files::Files;
+pub(crate) use preparation::Preparation;
 pub(crate) use programs::{Programs, Victim};
 pub(crate) use qemu::{Qemu, Statistics, WATERMARK};
 pub(crate) use qm::{Setting, with_pending_applied};
@@ -98,10 +100,11 @@ pub(crate) struct Vm<'a> {
     pub(crate) has_opted_out: bool,
     /// The sizes that the agent has written to the `memory` of a container.
     pub(crate) agents_sizes: Vec<i64>,
-    /// Whether the admin's last edit of `memory` has set one of them.
-    pub(crate) was_edited_to_agents_size: bool,
-    /// Whether the admin has set `memory` above the size of a prepared VM. That is its ceiling until the undo takes effect.
-    pub(crate) has_edited_ceiling: bool,
+    /// The configured size before the admin's last edit of `memory`, if that edit has set one of them.
+    pub(crate) before_edit_to_agents_size: Option<i64>,
+    pub(crate) preparation: Preparation,
+    /// The size of the running VM before an undo of `rightsize` for which the node lacked the memory.
+    pub(crate) before_pending_undo: Option<i64>,
     pub(crate) qemu: Option<Qemu>,
     pub(crate) container: Option<Container>,
     /// The second from which the guest starts, as soon as it can.
@@ -246,8 +249,9 @@ impl<'a> World<'a> {
             lost_shares_unmanaged: false,
             has_opted_out: false,
             agents_sizes: Vec::new(),
-            was_edited_to_agents_size: false,
-            has_edited_ceiling: false,
+            before_edit_to_agents_size: None,
+            preparation: Preparation::default(),
+            before_pending_undo: None,
             qemu: None,
             container: None,
             starts_at: None,
@@ -393,11 +397,14 @@ impl<'a> World<'a> {
     pub(crate) fn record_rightsize(&mut self, id: u32, size: Option<i64>) {
         let (at, vm) = (self.now, self.vm_mut(id));
         let (next, before) = (vm.next_size(), vm.before_rightsize.take());
+        let is_undo = size.is_none();
         // The undo skips a size that was never active.
         let before_pending = before.filter(|_| vm.runs() && next != vm.configured_size);
         vm.before_rightsize = size.and(before_pending.or(Some(next)));
         let size = size.or(before).unwrap_or(next);
         vm.configured.set_now("memory", Some(&size.to_string()));
+        let is_pending_undo = is_undo && vm.config.is_pending("memory");
+        vm.before_pending_undo = is_pending_undo.then_some(vm.configured_size);
         let is_live = |qemu: &Qemu| (vm.configured_size..=qemu.memory).contains(&size);
         if vm.qemu.as_ref().is_none_or(is_live) {
             vm.configured_size = size;
@@ -459,6 +466,8 @@ impl<'a> World<'a> {
         self.stirred = self.now;
         let (now, vm) = (self.now, self.vm_mut(id));
         (vm.starts_at, vm.configured_size) = (None, vm.next_size());
+        vm.before_pending_undo = None;
+        vm.preparation.record_start();
         if vm.guest.is_container() {
             vm.container = Some(Container::start(&vm.config, now));
         // QemuServer.pm: config_to_command, and the checks of QEMU itself.

@@ -1,0 +1,69 @@
+//! Days that once showed a fault. They are stored in tests/data/twin, so a change of the generator leaves them as they are.
+
+use std::path::Path;
+
+use vm_autoscale_twin::day::Day;
+use vm_autoscale_twin::judge::Kind;
+use vm_autoscale_twin::run;
+
+use crate::{describe, first_of};
+
+/// The stored form of `day`, with one line for each guest and each event.
+pub(crate) fn text(day: &Day) -> String {
+    let json = serde_json::to_string(day).unwrap();
+    json.replace("{\"id\"", "\n{\"id\"")
+        .replace("{\"at\"", "\n{\"at\"")
+        + "\n"
+}
+
+/// Plays the stored day `name`, and fails if it has a failure of one of these `kinds`.
+fn assert_lacks(name: &str, kinds: &[Kind]) {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../data/twin");
+    let text = std::fs::read_to_string(folder.join(format!("{name}.json"))).unwrap();
+    // A day borrows its tags.
+    let day: Day = serde_json::from_str(text.leak()).unwrap();
+    let findings = run(&day).with_agent;
+    for &kind in kinds {
+        let is_absent = first_of(&findings, kind).is_none();
+        assert!(is_absent, "{name}: {}", describe(&day, &findings, kind));
+    }
+}
+
+/// A tool deletes `shares` in a released VM, pvestatd raises the VM to its ceiling, and a second release follows.
+#[test]
+fn a_repair_of_shares_takes_back_what_auto_ballooning_gave() {
+    assert_lacks("shares-deleted-after-release", &[Kind::CommandOvercommits]);
+}
+
+#[test]
+fn a_command_during_a_restart_commits_no_memory_twice() {
+    for name in ["rightsize-beside-power-cycle", "release-during-reboot"] {
+        assert_lacks(name, &[Kind::CommandOvercommits]);
+    }
+}
+
+/// On the day of the container, all free memory is set aside.
+#[test]
+fn an_opted_out_guest_gets_its_memory_back_beside_an_unmanaged_auto_ballooned_vm() {
+    for name in ["auto-ballooned-vm-opts-out", "container-opts-out"] {
+        assert_lacks(name, &[Kind::OptedOutStaysReduced]);
+    }
+}
+
+#[test]
+fn an_opted_out_vm_keeps_the_memory_that_it_has_taken_from_its_balloon() {
+    assert_lacks("deflated-vm-opts-out", &[Kind::OptedOutStaysReduced]);
+}
+
+#[test]
+fn an_opted_out_vm_with_an_edited_ceiling_keeps_its_prepared_size_and_gets_a_warning() {
+    let kinds = [Kind::OptedOutStaysReduced, Kind::EditWithoutWarning];
+    assert_lacks("ceiling-edited-after-opt-out", &kinds);
+}
+
+#[test]
+fn a_small_vm_has_its_configured_size_after_an_undo_and_a_release() {
+    for name in ["small-vm-lacks-its-margin", "small-vm-grown-before-undo"] {
+        assert_lacks(name, &[Kind::GuestKeepsMore]);
+    }
+}
