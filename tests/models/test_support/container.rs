@@ -136,6 +136,7 @@ impl Node {
     /// The text of the container's configuration file on this node.
     #[track_caller]
     pub fn ct_conf(&self, id: u32) -> String {
+        super::settle::commands(self.root());
         self.read(&format!("etc/pve/local/lxc/{id}.conf"))
     }
 

@@ -40,7 +40,9 @@ pub mod programs;
 pub mod records;
 mod scratch;
 mod seed;
+mod settle;
 pub mod terminal;
+mod turn;
 mod vm;
 
 use std::path::{Path, PathBuf};
@@ -96,7 +98,7 @@ pub fn eventually(what: &str, is_so: impl FnMut() -> bool) {
 #[track_caller]
 pub fn eventually_within(time_limit: Duration, what: &str, mut is_so: impl FnMut() -> bool) {
     let until = Instant::now() + time_limit;
-    while !is_so() {
+    while !settle::polling(&mut is_so) {
         assert!(
             Instant::now() < until,
             "did not happen within {time_limit:?}: {what}"

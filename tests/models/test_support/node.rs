@@ -18,6 +18,11 @@ use super::{Daemon, Monitor, Run, Scratch, Vm, eventually, process};
 /// take 2 s instead of 11 s to appear, and the unplug of a DIMM is checked every 0.6 s instead of 3 s.
 const SPEED: f64 = 5.0;
 
+/// The content of `delays.yaml`, unless a test changes it.
+pub(super) fn usual_delays() -> String {
+    format!("speed: {SPEED}\n")
+}
+
 /// A running simulated node.
 #[derive(Debug)]
 pub struct Node {
@@ -234,12 +239,13 @@ impl Node {
     /// The text of the VM's configuration file on this node.
     #[track_caller]
     pub fn conf(&self, id: u32) -> String {
+        super::settle::commands(self.root());
         self.read(&format!("etc/pve/local/qemu-server/{id}.conf"))
     }
 
     /// Sets or removes an option in the active part of the VM's configuration file, without Proxmox VE.
     pub fn set_conf(&self, id: u32, key: &str, value: Option<&str>) {
-        let text = self.conf(id);
+        let text = self.read(&format!("etc/pve/local/qemu-server/{id}.conf"));
         let (active, sections) = match text.find("\n[") {
             Some(at) => text.split_at(at + 1),
             None => (text.as_str(), ""),

@@ -146,6 +146,7 @@ impl Daemon {
 
     /// The log up to now.
     pub fn log(&self) -> String {
+        super::settle::log(&self.root);
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
@@ -167,14 +168,31 @@ impl Daemon {
     pub fn get(&self, route: &str) -> Option<serde_json::Value> {
         // Tests ask in loops, and each answer costs the agent CPU time.
         pause(Duration::from_millis(60));
+        self.ask("GET", route, "", Duration::from_secs(5))
+    }
+
+    /// Sends a command to the API, and checks that it succeeded.
+    #[track_caller]
+    pub fn post(&self, route: &str, body: &serde_json::Value) {
+        let answer = self.ask("POST", route, &body.to_string(), PATIENCE);
+        assert!(answer.is_some(), "POST {route} failed for {body}");
+    }
+
+    fn ask(
+        &self,
+        method: &str,
+        route: &str,
+        body: &str,
+        time_limit: Duration,
+    ) -> Option<serde_json::Value> {
         let mut stream = UnixStream::connect(self.root.join("run/vm-autoscale/api.sock")).ok()?;
         // A stopped agent accepts connections and does not answer.
-        stream
-            .set_read_timeout(Some(Duration::from_secs(5)))
-            .unwrap();
-        stream
-            .write_all(format!("GET /api/v1/{route} HTTP/1.1\r\nHost: h\r\n\r\n").as_bytes())
-            .ok()?;
+        stream.set_read_timeout(Some(time_limit)).unwrap();
+        let length = body.len();
+        let request = format!(
+            "{method} /api/v1/{route} HTTP/1.1\r\nHost: h\r\nContent-Length: {length}\r\n\r\n{body}"
+        );
+        stream.write_all(request.as_bytes()).ok()?;
         let answer = std::io::read_to_string(stream).ok()?;
         let (_, body) = answer
             .strip_prefix("HTTP/1.1 200")?

@@ -20,6 +20,7 @@ pub struct Scratch(tempfile::TempDir);
 impl Scratch {
     #[allow(clippy::new_without_default, reason = "the call creates a directory")]
     pub fn new() -> Self {
+        super::turn::take();
         // .ci/run uses the name to find files that a test leaves behind.
         let mut dir = tempfile::Builder::new();
         dir.prefix("vm-autoscale-");
@@ -45,20 +46,27 @@ impl Drop for Scratch {
 
 /// Kills each process that has `dir` in its command line. Returns whether there was one.
 fn end_processes_that_name(dir: &Path) -> bool {
-    let dir = dir.as_os_str().as_bytes();
-    let mut was_one = false;
-    for process in fs::read_dir("/proc").into_iter().flatten().flatten() {
+    let processes = processes_that_name(dir);
+    for process in &processes {
+        kill(*process, Signal::SIGKILL).ok();
+    }
+    !processes.is_empty()
+}
+
+/// The processes that have `path` in their command line.
+pub(super) fn processes_that_name(path: &Path) -> Vec<Pid> {
+    let path = path.as_os_str().as_bytes();
+    let names_path = |process: &fs::DirEntry| {
         // A process that has ended has no command line, even if its parent has not waited for it.
         let command = fs::read(process.path().join("cmdline")).unwrap_or_default();
-        if command.windows(dir.len()).any(|part| part == dir) {
-            let number = process.file_name().to_string_lossy().parse();
-            number
-                .map(|number| kill(Pid::from_raw(number), Signal::SIGKILL).ok())
-                .ok();
-            was_one = true;
-        }
-    }
-    was_one
+        command.windows(path.len()).any(|part| part == path)
+    };
+    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    processes
+        .filter(names_path)
+        .filter_map(|process| process.file_name().to_str()?.parse().ok())
+        .map(Pid::from_raw)
+        .collect()
 }
 
 /// Makes all directories under `dir` writable.

@@ -23,6 +23,7 @@ mod memory;
 mod monitor;
 pub mod pmxcfs;
 pub(crate) mod power;
+pub mod priority;
 mod pvedaemon;
 mod qmp;
 mod real;
@@ -62,6 +63,10 @@ impl Shared {
 /// Runs the node under `root` until SIGTERM or SIGINT or, with `with_parent`, until standard input ends.
 pub fn run(root: &Path, scenario: Option<&Path>, with_parent: bool) -> Result<()> {
     let scenario = read_scenario(root, scenario)?;
+    // A real QEMU would inherit the priority, and starve the agent.
+    if scenario.vms.values().all(|vm| vm.real.is_none()) {
+        priority::raise_to(priority::NODE);
+    }
     let binary = std::env::current_exe().context("the path of this binary")?;
     let layout = Layout::new(root, &scenario.node.name);
     layout.create(&binary)?;
