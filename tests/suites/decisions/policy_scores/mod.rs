@@ -13,7 +13,8 @@ use crate::lab::reaction::{percentile, reaction};
 use crate::lab::scores;
 use crate::lab::sets::{folder, read_selection};
 use vm_autoscale_backtest::bill::Bill;
-use vm_autoscale_backtest::trace::Demand;
+use vm_autoscale_backtest::trace::{Demand, Trace};
+use vm_autoscale_loads::{DAY, Load, Shape};
 use vm_autoscale_model::{CpuMethod, GuestKind, MemoryMethod, PolicyKind, Resource};
 
 const ADAPTIVE: Contestant = Contestant::Ours(PolicyKind::Adaptive);
@@ -22,6 +23,11 @@ const METHODS: Methods = Methods {
     kind: GuestKind::Qemu,
     cpu: CpuMethod::Vcpus,
     memory: MemoryMethod::Dimm,
+};
+
+const BALLOON: Methods = Methods {
+    memory: MemoryMethod::Balloon,
+    ..METHODS
 };
 
 const CONTAINER: Methods = Methods {
@@ -165,6 +171,40 @@ fn memory_costs_little_more_than_with_knowledge_of_the_future() {
         let calm = memory_score(methods, |set| set == "calm-servers-60s");
         let is_met = calm.cost <= 1.12 && calm.allocated_to_used <= 1.15;
         assert!(is_met, "{methods:?}: {calm:?}");
+    }
+}
+
+/// Three days of each generated load. They need no download, so their goals hold on every machine.
+fn generated(methods: Methods) -> Vec<Race> {
+    let races = |shape: Shape| {
+        let load = Load {
+            shape,
+            seed: 1,
+            cores: 8.0,
+            memory_mib: 16384.0,
+        };
+        let trace = Trace::parse(&format!("{shape:?}"), &load.trace(3 * DAY)).unwrap();
+        Race::from_trace(&trace, methods)
+    };
+    [Shape::Office, Shape::Bursts, Shape::Leak, Shape::NightlyJob]
+        .into_iter()
+        .flat_map(races)
+        .collect()
+}
+
+#[test]
+fn generated_loads_get_their_cpu_and_memory_with_few_changes_and_little_excess() {
+    for methods in [METHODS, BALLOON, CONTAINER] {
+        let races = generated(methods);
+        let cpu = scores::cpu(&races, ADAPTIVE, &PriceList::default()).unwrap();
+        let memory = scores::memory(&races, ADAPTIVE, &PriceList::default()).unwrap();
+        println!("{methods:?}: {cpu:?}, {memory:?}");
+        let is_met = cpu.vms_rarely_cpu_bound >= 0.9
+            && cpu.changes_a_day <= 24.0
+            && cpu.allocated_to_used <= 3.0
+            && memory.caused_shortages_a_day == 0.0
+            && memory.allocated_to_used <= 1.5;
+        assert!(is_met, "{methods:?}: {cpu:?}, {memory:?}");
     }
 }
 
