@@ -3,7 +3,6 @@
 use serde_json::json;
 
 use super::{await_line, lines, qm, reload, run, start};
-use crate::api::http::ask;
 use crate::support::container::Ct;
 use crate::support::{Daemon, Node, Vm, eventually};
 
@@ -73,13 +72,7 @@ fn set_ranges(node: &Node, daemon: &Daemon, way: Way) -> String {
             Way::Page => {
                 let kind = if id == CONTAINER { "lxc" } else { "qemu" };
                 let body = json!({"cpu": {"max": MAX_CPU}, "memory": {"max": max}, "cpu_method": method, "prepare": true});
-                let answer = ask(
-                    node,
-                    "POST",
-                    &format!("guests/{kind}/{id}/manage"),
-                    &body.to_string(),
-                );
-                assert_eq!(answer.status, 200, "{}", answer.body);
+                daemon.post(&format!("guests/{kind}/{id}/manage"), &body);
             }
         }
     }
@@ -203,14 +196,10 @@ fn scale_all_kinds(way: Way) {
     }
     assert!(!daemon.log().contains("by hand"), "{}", daemon.log());
 
-    // A guest that was full keeps its memory for ten minutes, so an agent that has not seen that takes over.
-    assert!(daemon.stop().success());
-    std::fs::remove_dir_all(node.path("var/lib/vm-autoscale")).unwrap();
     for (id, ..) in guests {
         load(&node, id, 0.05, 100.0);
     }
-    crate::support::pause(std::time::Duration::from_secs(5));
-    let daemon = start(&node, &(file + NO_WAITING));
+    reload(&node, &daemon, &(file + NO_WAITING));
     for guest @ (id, ..) in &guests {
         eventually(&format!("{way:?}: guest {id} comes back"), || {
             is_back(guest)
@@ -226,11 +215,18 @@ fn scale_all_kinds(way: Way) {
 }
 
 #[test]
+fn nine_kinds_of_guest_reach_the_maximums_of_the_file_and_come_back() {
+    scale_all_kinds(Way::File);
+}
+
+#[test]
 #[ignore = "slow: .ci/run runs it"]
-fn nine_kinds_of_guest_reach_their_maximums_and_come_back() {
-    std::thread::scope(|scope| {
-        for way in [Way::File, Way::Command, Way::Page] {
-            scope.spawn(move || scale_all_kinds(way));
-        }
-    });
+fn nine_kinds_of_guest_reach_the_maximums_of_the_command_and_come_back() {
+    scale_all_kinds(Way::Command);
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn nine_kinds_of_guest_reach_the_maximums_of_the_page_and_come_back() {
+    scale_all_kinds(Way::Page);
 }

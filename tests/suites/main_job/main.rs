@@ -1,0 +1,16 @@
+//! The end-to-end tests that `cargo test` runs: each kind of guest grows within its range, comes back, and gives memory to a full node.
+//!
+//! All other end-to-end tests are in the suite `end_to_end`, which `.ci/run` runs.
+
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    reason = "what fails here fails the test"
+)]
+
+mod memory_growth;
+mod opted_out;
+mod ranges;
+mod reclaiming;
+
+use vm_autoscale_support as support;
