@@ -41,6 +41,7 @@ fn resource(resource: Resource, method: Method, [need, has, min, max]: [f64; 4])
         acts_when: None,
         outlook: None,
         peaks: Vec::new(),
+        small_cache: None,
         last: None,
     }
 }

@@ -14,8 +14,8 @@ use vm_autoscale_cluster::{
 use vm_autoscale_host::NodeMemory;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    EXCLUDING_TAG, Finding, Gap, GuestAgentUse, GuestKind, MemoryAccount, NodeName, Resource,
-    ScalingRange, Selection, Setting, Settings, Start, Subject, VmId, VmName, VmSettings,
+    CacheObstacle, EXCLUDING_TAG, Finding, Gap, GuestAgentUse, GuestKind, MemoryAccount, NodeName,
+    Resource, ScalingRange, Selection, Setting, Settings, Start, Subject, VmId, VmName, VmSettings,
 };
 use vm_autoscale_observe::{Inspection, inspect_as_configured};
 use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs};
@@ -233,6 +233,7 @@ pub(super) async fn examine(
              use select.exclude, or register the tag in the options of the datacenter"
         ));
     }
+    attention.extend(state.and_then(|state| small_cache(state, vm)));
     let guest = GuestState {
         // An unmanaged guest is examined only on request, and then gets the same checks.
         is_managed: true,
@@ -262,6 +263,12 @@ pub(super) async fn examine(
 /// Whether the agent has the findings about the next start of `vm` as a problem. Its checks then report them.
 pub(super) fn reports_next_start(state: Option<&State>, vm: VmId) -> bool {
     state.is_some_and(|state| state.has_problem(&vm_autoscale_model::Problem::NextStart(vm)))
+}
+
+/// The warning about a page cache of `vm` that is too small and does not grow. A stream, such as a backup, is ordinary work.
+fn small_cache(state: &State, vm: VmId) -> Option<String> {
+    let cache = state.vm(vm)?.memory.small_cache?;
+    (cache.obstacle != CacheObstacle::Stream).then(|| cache.sentence(vm, state.at))
 }
 
 /// The warning about a guest whose `options` are pending.

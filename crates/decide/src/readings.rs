@@ -56,8 +56,3 @@ pub(crate) fn is_starting(vm: &VmView) -> bool {
         .get()
         .is_some_and(|uptime| RunPhase::of(None, uptime, || true) == RunPhase::Starting)
 }
-
-/// Whether the agent, and not an admin or pvestatd, set the present memory size of the guest.
-pub(crate) fn is_set_by_agent(vm: &VmView) -> bool {
-    (vm.set_by_agent.iter()).any(|method| method.resource() == Resource::Memory)
-}

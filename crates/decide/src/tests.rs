@@ -3,6 +3,7 @@
 mod backoff;
 mod blocked;
 mod budget;
+mod cache_growth;
 mod capacity;
 mod defaults;
 mod dimms;
@@ -11,6 +12,7 @@ mod gives_up;
 mod hints;
 mod holds;
 mod kills;
+mod lead;
 mod memory_rule;
 mod method_changes;
 mod methods;

@@ -8,8 +8,6 @@ use vm_autoscale_model::{Mib, Size};
 
 /// The MiB that one balloon frees in a second, as recorded in emulation. All balloons move at once.
 pub const BALLOON_FREES: f64 = 149.0;
-/// The MiB a second up to which a balloon keeps pace with a rising need. Emulated ones returned 215 to 292.
-pub(crate) const KEEPS_PACE: f64 = 150.0;
 /// A size that has not changed for this long is at rest.
 pub(crate) const AT_REST: Duration = Duration::from_secs(5);
 /// The time after a move of the balloon in which the guest's statistics can still count the reclaim that it caused: two polls of
@@ -26,29 +24,20 @@ pub(crate) const FILE_FOLLOWS_UNKNOWN_AFTER: Duration = Duration::from_secs(30);
 
 // Rises of the need.
 
-/// A rise is expected to go on by this multiple of what it has risen. For its first reading that is three seconds: the delay from an
-/// allocation until the balloon has moved.
-pub(crate) const RISE_GOES_ON: f64 = 3.0;
-/// The seconds of a rise that count for this: two, and twenty if it outruns the balloon, which must then start early.
-pub(crate) const SLOW_RISE_COUNTS: f64 = 2.0;
-pub(crate) const FAST_RISE_COUNTS: f64 = 20.0;
+/// The seconds of its rise that a guest stays ahead: the delay from an allocation until the balloon has moved. A rise that has asked
+/// for no lead for this long has paused.
+pub(crate) const LEAD: Duration = Duration::from_secs(3);
+/// A scale-up adds this much of the rise to the lead, so that the next one is not due at once.
+pub(crate) const LEAD_STEP: Duration = Duration::from_secs(2);
+/// The MiB a second up to which a rise counts. A balloon on KVM gives no more, so no lead helps against a faster one.
+pub(crate) const FASTEST_RISE: Size = Size(1024.0);
 /// A step of the need below this is a rise only as far as the step before it was one. Linux counts the first page cache, up to its
 /// low watermark, as not available (mm/show_mem.c: si_mem_available), which was a step of 48 MiB in a guest of 2 GiB.
 pub const SMALL_STEP: Mib = Mib(100);
-/// A rise of at most this size that has ended is a small job, for which the margin is enough. For [`SMALL_JOB_RECURS`], no fast rise
-/// counts until it is larger than that job.
-pub(crate) const SMALL_JOB: Mib = Mib(512);
-pub(crate) const SMALL_JOB_RECURS: Duration = Duration::from_secs(3600);
-/// One scale-up covers this many seconds of a rise, so a short burst takes little from the node.
-pub(crate) const STEP_COVERS: f64 = 4.0;
-/// The balloon gets its next target when less than this many seconds of the rise are left of the last one, so that it never stops.
-pub(crate) const NEXT_STEP_BEFORE: f64 = 2.0;
-/// Memory that was given ahead of a rise goes back when the rise has paused for this long.
+/// An unused lead goes back when the guest has not asked for it for this long.
 pub(crate) const UNUSED_AFTER: Duration = Duration::from_secs(120);
-/// The same for a container, whose unused limit occupies nothing. On the public traces, two minutes caused a shortage.
-pub(crate) const UNUSED_IN_CONTAINER_AFTER: Duration = Duration::from_secs(600);
-/// If an obstacle prevents that for this long, the policy decides. It is the window of `adaptive`.
-pub(crate) const UNUSED_EXPIRES: Duration = Duration::from_secs(3 * 3600);
+/// If the guest asks for it again within this time, it keeps the lead for as long after each rise.
+pub(crate) const RECURS_WITHIN: Duration = Duration::from_secs(15 * 60);
 
 // OOM kills.
 
@@ -56,8 +45,9 @@ pub(crate) const UNUSED_EXPIRES: Duration = Duration::from_secs(3 * 3600);
 /// a program.
 pub(crate) const NEARLY_FULL: f64 = 0.9;
 pub(crate) const DROP_OF_KILL: f64 = 0.15;
-/// The same if a fast rise would have filled the guest within this many seconds after its last reading.
+/// The same if a rise of more than [`FAST_RISE`] MiB a second would have filled the guest within this many seconds after its last reading.
 pub(crate) const UNSEEN_RISE: f64 = 2.0;
+pub(crate) const FAST_RISE: f64 = 150.0;
 /// For this long, a need that the guest has held explains a peak that the node has seen. The node reports a peak for up to 80 s.
 pub(crate) const STEADY_PEAK_COUNTS: Duration = Duration::from_secs(120);
 /// The time for which the scale-up after a kill waits for capacity on the node.
@@ -85,6 +75,13 @@ pub(crate) const CACHE_KEPT: Duration = Duration::from_secs(3 * 3600);
 /// The same if the reads came within [`CACHE_MISSED_AFTER_SHRINK`] of a shrink, which has then caused them.
 pub(crate) const CACHE_KEPT_AFTER_SHRINK: Duration = Duration::from_secs(24 * 3600);
 pub(crate) const CACHE_MISSED_AFTER_SHRINK: Duration = Duration::from_secs(3600);
+/// The time for which a guest keeps a page cache above its configured size, unless the reads came after a shrink. Reads also end
+/// because a backup has ended, and only a shrink tells that from a database whose data now fits.
+pub(crate) const GROWN_CACHE_KEPT: Duration = Duration::from_secs(15 * 60);
+/// A larger cache has helped if the reads have fallen below this fraction.
+pub(crate) const CACHE_HAS_HELPED: f64 = 0.75;
+/// The time without growth for the cache after it has not helped.
+pub(crate) const CACHE_TRIED_AGAIN: Duration = Duration::from_secs(24 * 3600);
 /// The smallest scale-up for a page cache that is worth a change.
 pub(crate) const CACHE_STEP: Mib = Mib(256);
 /// The memory that a cache leaves free on the NUMA nodes to which its VM is bound, as on a large node.
@@ -101,6 +98,11 @@ pub(crate) const SLACK: f64 = 0.25;
 pub(crate) const CLEARLY_AVAILABLE: f64 = 0.2;
 /// The memory that one balloon frees in the 20 seconds in which a starting VM fills 8 GiB.
 pub(crate) const FREED_DURING_START: Size = Size(BALLOON_FREES * 20.0);
+/// The usage of the node is expected to rise by this multiple of its rise in the last two seconds, or in the last twenty if it is faster
+/// than a balloon frees memory.
+pub(crate) const USAGE_GOES_ON: f64 = 3.0;
+pub(crate) const SLOW_USAGE_COUNTS: f64 = 2.0;
+pub(crate) const FAST_USAGE_COUNTS: f64 = 20.0;
 /// The wait between two shrinks that belong together: long enough for two readings at the new size.
 pub(crate) const BETWEEN_STEPS: Duration = Duration::from_secs(10);
 /// After the agent has reclaimed memory, it returns no spare memory for this long.

@@ -1,6 +1,6 @@
 //! The measurements of one resource of a guest since the previous tick.
 
-use vm_autoscale_model::{Cores, Mib, Moment, Percent};
+use vm_autoscale_model::{Cores, Mib, Moment, Percent, Size};
 
 use crate::policy::Sample;
 
@@ -27,4 +27,11 @@ pub(crate) struct Usage {
     pub(crate) least: Mib,
     /// The memory that the guest reports to need, if the node cannot confirm it.
     pub(crate) reported_need: Option<Mib>,
+}
+
+impl Usage {
+    /// The last sample, which for memory is the need.
+    pub(crate) fn need(&self) -> Size {
+        self.samples.last().map_or(Size::ZERO, |last| last.value)
+    }
 }

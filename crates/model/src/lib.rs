@@ -61,6 +61,7 @@ mod select;
 mod settings;
 mod size;
 mod sizing;
+mod small_cache;
 mod snapshot;
 pub mod ticks;
 mod topic;
@@ -136,6 +137,7 @@ pub use settings::{
 };
 pub use size::Size;
 pub use sizing::{is_worth_a_cut, least_after_one_cut, sufficient_size};
+pub use small_cache::{CacheObstacle, SmallCache};
 pub use snapshot::{
     Balloon, ClusterView, ContainerView, CpuSample, CpuUsage, CpuView, Hold, HostView, MemoryNeed,
     MemoryView, OtherNode, Pause, Power, RunningChange, Snapshot, Unselected, VmView,

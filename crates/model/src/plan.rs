@@ -208,6 +208,9 @@ pub struct Verdict {
     /// Whether the guest has ignored the last vCPUs that the agent plugged.
     #[serde(skip)]
     pub leaves_vcpus_offline: bool,
+    /// The guest's page cache, if it is too small and does not grow.
+    #[serde(skip)]
+    pub small_cache: Option<crate::SmallCache>,
     /// The next steps of the policy; `None` if the policy did not run or does not predict them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outlook: Option<Outlook>,

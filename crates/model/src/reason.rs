@@ -30,6 +30,11 @@ pub enum Reason {
     },
     /// The guest has not used the memory that it got in advance.
     UnusedAfterRise,
+    /// The guest no longer needs the memory that it got for its page cache.
+    UnusedCache {
+        /// Whether the guest read as much from its disks at its maximum. Otherwise its reads have ended.
+        was_in_vain: bool,
+    },
     /// The guest uses its whole allocation, so its need is unknown and larger.
     Saturated {
         /// The usage.

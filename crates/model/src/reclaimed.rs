@@ -16,6 +16,8 @@ pub struct Reclaimed {
     pub watched: BTreeSet<VmId>,
     /// The target of each running guest.
     pub targets: BTreeMap<VmId, MemoryTarget>,
+    /// The present size of each balloon that is still on its way to the target from which a scale-up starts.
+    pub moving: BTreeMap<VmId, Mib>,
     /// The values that the configuration files lack, and can get now.
     pub file_updates: Vec<(VmId, FileUpdate)>,
     /// The balloons that would take memory which the guest has come to need, each with the size that it keeps.
@@ -35,6 +37,8 @@ pub struct LiveSize {
     pub size: Mib,
     /// Whether the file is to get the size. It does not get reclaimed memory.
     pub is_lasting: bool,
+    /// For a scale-up, the size of a balloon that had not reached its last target at the decision.
+    pub moving_at: Option<Mib>,
 }
 
 /// The target of a VM's balloon, or the memory limit of a container.
@@ -97,6 +101,7 @@ impl Reclaimed {
             method,
             size,
             is_lasting,
+            moving_at: self.moving.get(&vm).copied().filter(|_| change.grows()),
         })
     }
 }

@@ -23,6 +23,7 @@ use super::clock::TimePoint;
 use super::inspect::ContainerReadings;
 use super::meter::CpuMeter;
 use super::other_guests::growth_capacity;
+use super::vm::cache_misses::{CacheMisses, Counters};
 
 /// The shortest time between two readings from which a fraction of the time is computed.
 const SHORTEST: Duration = Duration::from_millis(200);
@@ -89,6 +90,7 @@ pub(super) struct WatchedContainer {
     /// The pressure events between the last two readings.
     pressure_events: ContainerPressure,
     gauge: PressureGauge,
+    cache_misses: CacheMisses,
     last_pressure_events: LastPressureEvents,
     /// The time of the last reading, and the total time in which any process had waited for a CPU until then.
     stalled: Option<(Duration, Duration)>,
@@ -265,6 +267,7 @@ impl WatchedContainer {
             self.alarm = PressureAlarm::set(&group, Arc::clone(&host.alarm)).ok();
         }
         self.fill_memory(&mut view, &group, point);
+        self.fill_cache_misses(&mut view, &group, point);
         view.container = Some(ContainerView {
             squeezed: self.squeezed,
             growth_capacity: growth_capacity(&group, config.memory),
@@ -318,6 +321,23 @@ impl WatchedContainer {
                 out_of_memory: pressure_events.out_of_memory,
             }
         });
+    }
+
+    /// Adds to `view` how much the container reads again from its disks while its cache is full.
+    fn fill_cache_misses(&mut self, view: &mut VmView, group: &ContainerCgroup, point: TimePoint) {
+        const PAGE: u64 = 4096;
+        let (Some((_, memory)), Some(size)) = (self.memory, view.memory.ceiling.get()) else {
+            return;
+        };
+        let misses = &mut self.cache_misses;
+        let reads = misses.is_due.then(|| group.disk_reads().ok()).flatten();
+        let counters = reads.map(|reads| Counters {
+            reads,
+            reread: memory.refaults.saturating_mul(PAGE),
+        });
+        misses.record_counters(point.own, size, memory.was_full(&memory), counters);
+        view.memory.cache_misses = misses.per_second();
+        view.memory.has_small_reads = misses.are_small();
     }
 
     /// The CPU usage since the last result, and the time in which processes waited for a CPU or for the CPU limit.

@@ -219,6 +219,15 @@ impl ContainerCgroup {
         })
     }
 
+    /// What the container has read from block devices. Reads through ZFS are not among them.
+    ///
+    /// # Errors
+    /// When the file cannot be read.
+    pub fn disk_reads(&self) -> Result<crate::DiskReads, ReadError> {
+        let text = read_text(&self.path.join("io.stat"))?;
+        Ok(crate::DiskReads::from_io_stat(&text))
+    }
+
     /// The most memory that the container has used since its start, with page cache (`memory.peak`). Kernels before 5.19
     /// know only the present use. `None` if the container does not run.
     pub fn memory_peak(&self) -> Option<Mib> {

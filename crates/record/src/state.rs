@@ -19,8 +19,8 @@ use vm_autoscale_host::file::read_own;
 use vm_autoscale_model::{
     Actor, Allow, Amount, Capabilities, ChangeResult, Cores, Figures, Format, GuestKind, Hint,
     KnownPeak, MemoryCapacity, MemoryTarget, Method, Mib, Moment, NodeName, OpenWindow, Outlook,
-    Pause, Plan, Problem, Reading, Reason, Reclaimed, Resource, ScalingRange, Snapshot, Stored,
-    UserLimits, Verdict, VmId, VmName,
+    Pause, Plan, Problem, Reading, Reason, Reclaimed, Resource, ScalingRange, SmallCache, Snapshot,
+    Stored, UserLimits, Verdict, VmId, VmName,
 };
 
 pub use recommendation::Recommendation;
@@ -250,6 +250,8 @@ pub struct ResourceState {
     pub outlook: Option<Outlook>,
     /// The daily peaks that the policy expects.
     pub peaks: Vec<KnownPeak>,
+    /// The guest's page cache, if it is too small and does not grow.
+    pub small_cache: Option<SmallCache>,
     /// The last change that the agent tried, with its outcome and time.
     pub last: Option<ChangeResult>,
 }
@@ -463,6 +465,7 @@ impl ResourceState {
             acts_when: verdict.acts_when(kind, at),
             outlook: verdict.outlook.clone(),
             peaks: verdict.peaks.clone(),
+            small_cache: verdict.small_cache,
             last,
         }
     }

@@ -155,6 +155,7 @@ fn because(reason: &Reason) -> &'static str {
             " because the guest was under memory pressure"
         }
         Reason::NeedRises { .. } => " because its need was rising",
+        Reason::UnusedCache { .. } => " because the guest did not need its larger page cache",
         Reason::CacheTooSmall { .. } => " because the guest's page cache was too small",
         Reason::PeakAhead { .. } => " for a daily peak",
         Reason::Hinted { .. } => " because of a hint",

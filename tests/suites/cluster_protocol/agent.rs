@@ -310,6 +310,7 @@ pub(crate) fn view(
             peak: None,
             spike: None,
             cache_misses: None,
+            has_small_reads: false,
             huge_pages_free: Mib::ZERO,
             bound_free: None,
             pinned: false,

@@ -45,6 +45,7 @@ mod play;
 mod prometheus;
 mod random;
 mod report;
+mod restraint;
 mod self_test;
 mod server;
 mod sessions;

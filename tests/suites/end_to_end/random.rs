@@ -246,6 +246,7 @@ async fn make(
                 method,
                 size,
                 is_lasting: true,
+                moving_at: None,
             };
             executor.set_live(change, live, reports).await;
         }

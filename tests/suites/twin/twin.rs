@@ -244,6 +244,21 @@ fn days_with_opt_outs_and_on_small_nodes_pass_the_gate() {
 }
 
 #[test]
+fn days_with_databases_pass_the_gate() {
+    let days = for_all_seeds(|seed| {
+        let mut day = generate::with_databases(&generate::day(seed));
+        // Only a node with memory to spare has any for a cache, and less of it makes the neighbours ask for it.
+        day.memory += day.memory / 5;
+        day.sizes_fit.then(|| {
+            let run = run(&day);
+            ("databases", day, run)
+        })
+    });
+    let days = Vec::from_iter(days.into_iter().flatten());
+    check("Days with databases", &["databases"], &days, describe);
+}
+
+#[test]
 fn failovers_after_a_yes_pass_the_gate() {
     let runs = for_all_seeds(|seed| {
         let failover = Failover::draw(seed);

@@ -80,10 +80,25 @@ impl Executor {
         live: LiveSize,
     ) -> (Outcome, Reading<Amount>) {
         let floor = self.setter(live.method.guest()).floors.hold(live.vm);
+        // The progress of a scale-up counts from where the balloon was, which can be below its last target.
+        let change = &match live.moving_at {
+            Some(size) if size.as_f64() < change.from.value() => Change {
+                from: Amount::Memory(size),
+                ..change.clone()
+            },
+            _ => change.clone(),
+        };
         let set = async {
             let config = self.check_live(change, live).await?;
             if change.grows() {
-                self.raise(actuator, live, config.as_ref()).await?;
+                // A balloon that inflates after a boot can still be above its higher target.
+                let is_above = match live.moving_at {
+                    Some(size) if size > live.size => self.lower(live, size).await.is_ok(),
+                    _ => false,
+                };
+                if !is_above {
+                    self.raise(actuator, live, config.as_ref()).await?;
+                }
                 return Ok(read_until_target(actuator, change).await);
             }
             // A guest that has deflated its balloon since the decision needs that memory.

@@ -48,6 +48,7 @@ impl Executor {
                     method: Method::Balloon,
                     size: *size,
                     is_lasting: false,
+                    moving_at: None,
                 };
                 let set = match step {
                     Step::RaiseBalloon(_) => self.raise(&self.qemu, live, None).await,

@@ -99,6 +99,7 @@ pub(super) fn memory(
         peak: None,
         spike: None,
         cache_misses: None,
+        has_small_reads: false,
         huge_pages_free: Mib::ZERO,
         bound_free: None,
         pinned: false,

@@ -81,7 +81,7 @@ impl Evaluation<'_> {
             Resource::Memory => self.memory_floor(vm).map_or(method.allocation, Size::from),
             Resource::Cpu => Size::ZERO,
         };
-        let ahead = floor + state.rise.ahead();
+        let ahead = floor + state.rise.lead();
         let stop =
             |size| (range.stop_for(method, size)).max(method.valid_sizes.stop_at_least(ahead));
         // Below the reserve, the node's OOM killer is about to end a VM. A guest that does not grow then keeps only its need.
@@ -119,7 +119,7 @@ impl Evaluation<'_> {
         let resting = self.resting_size(vm, method, range.top);
         let calm = settings.cooldown.down.max(LEAST_CALM);
         let waits = learned.was_reduced(resource, calm, self.now);
-        let owed = resting.filter(|size| is_held_below(vm, method, *size));
+        let owed = resting.filter(|size| is_held_below(vm, method, *size, learned));
         let from_spare =
             (sizes.from_spare).or(owed.map(|size| (size, GrowReason::Return { waits })));
         let pvestatd_size = self
@@ -255,7 +255,7 @@ impl Evaluation<'_> {
     }
 
     /// The next size on the way up to `size`; `None` if the guest cannot grow now.
-    fn next_step_up(
+    pub(super) fn next_step_up(
         &self,
         vm: &VmView,
         method: &UsableMethod,
@@ -328,12 +328,19 @@ impl Adjustment {
 }
 
 /// Whether the agent, and not an admin or Proxmox VE, holds the guest below `size`.
-pub(super) fn is_held_below(vm: &VmView, method: &UsableMethod, size: Size) -> bool {
-    let is_balloon = method.method.moves_balloon();
-    // The agent may have turned auto-ballooning off while the VM was exactly at its configured minimum.
-    let is_taken_over = is_balloon && vm.memory.balloon.shares != vm.configured_options.shares;
-    let is_agents = is_taken_over || vm.set_by_agent.contains(&method.method);
-    is_agents && !(is_balloon && vm.memory.auto_ballooning().can_lower()) && method.grows_to(size)
+pub(super) fn is_held_below(
+    vm: &VmView,
+    method: &UsableMethod,
+    size: Size,
+    learned: &Learned,
+) -> bool {
+    let is_agents = if method.method.moves_balloon() {
+        let balloon = &learned.state(vm.id, Resource::Memory).balloon;
+        balloon.is_agents(vm) && !vm.memory.auto_ballooning().can_lower()
+    } else {
+        vm.set_by_agent.contains(&method.method)
+    };
+    is_agents && method.grows_to(size)
 }
 
 /// The smallest amount that is worth a change.

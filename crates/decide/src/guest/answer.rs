@@ -3,21 +3,20 @@
 use std::time::Duration;
 
 use vm_autoscale_model::{
-    CEILING_PER_OVERHEAD, Hint, Limits, Mib, Moment, NextShrink, Outlook, Reason, Resource, Size,
-    VmView,
+    CEILING_PER_OVERHEAD, Hint, Limits, Mib, Moment, Outlook, Reason, Resource, Size, VmView,
 };
 
 use super::Evaluation;
 use super::adjustment::GrowReason;
+use super::lead::size_with_lead;
 use super::learn::Measurement;
-use super::live::memory_method;
 use super::measure;
 use super::methods::UsableMethod;
 use super::range::Range;
 use crate::gates::least_free;
 use crate::learned::ResourceLearned;
 use crate::policy::SHORTAGE_FACTOR;
-use crate::tuning::{FOLLOWS_DEFLATION, KEEPS_PACE, STEP_COVERS};
+use crate::tuning::FOLLOWS_DEFLATION;
 use crate::usage::Usage;
 
 /// For this long after its start, a VM gets its configured size. Databases, Java and kubelet size themselves by the
@@ -48,10 +47,22 @@ pub(super) struct PolicyAnswer {
     pub(super) is_tight: bool,
     /// The size with which the guest stays ahead of its rising need; otherwise zero.
     pub(super) for_rise: Size,
+    /// The sizes without each part of the [surplus](super::surplus); infinite if there is none.
+    pub(super) without_lead: Size,
+    pub(super) without_cache: Size,
+    /// The size that a hint or the guest's own report keeps from being a surplus.
+    pub(super) promised: Size,
     /// The size that would end the shortage, if the VM is under pressure.
     pub(super) ends_shortage: Option<Size>,
     /// The time of the measurements.
     pub(super) read: Moment,
+}
+
+impl PolicyAnswer {
+    /// Whether nothing has asked for the present size of the guest, or for more.
+    pub(super) fn is_unasked(&self, method: &UsableMethod) -> bool {
+        self.reason == Reason::Fits || self.wanted < method.allocation
+    }
 }
 
 impl Evaluation<'_> {
@@ -76,7 +87,10 @@ impl Evaluation<'_> {
             outlook: want.outlook,
             under_pressure: measured.under_pressure,
             follows_kill: false,
-            for_rise: size_for_rise(vm, &usage, method, state).min(range.top),
+            for_rise: size_with_lead(vm, &usage, method, state).min(range.top),
+            without_lead: Size::INFINITE,
+            without_cache: Size::INFINITE,
+            promised: Size::ZERO,
             is_tight: Size::from(usage.least) > method.allocation,
             ends_shortage: measure::ends_shortage(vm, &usage, method.method, method.allocation),
             read: usage.read,
@@ -88,9 +102,8 @@ impl Evaluation<'_> {
             outlook.upper = None;
         }
 
-        if let Some((size, due)) = measured.without_advance {
-            self.return_advance(method, size, due, &mut answer);
-        }
+        self.return_lead(vm, method, state, &mut answer);
+        self.follow_cache_growth(vm, method, state, &mut answer);
 
         // No policy may leave a guest less memory than its need plus a free reserve.
         let least = Size::from(usage.least);
@@ -105,11 +118,18 @@ impl Evaluation<'_> {
             };
         }
 
-        if method.grows_to(answer.for_rise) && answer.wanted < answer.for_rise {
+        // The policy sees a balloon that is still inflating after a boot, and would keep all of that size.
+        let is_kept_by_boot = method.to_target < Size::ZERO && answer.wanted <= method.allocation;
+        if method.at_target().grows_to(answer.for_rise)
+            && (answer.wanted < answer.for_rise || is_kept_by_boot)
+        {
+            let need = method.amount(answer.need);
             answer.wanted = answer.for_rise;
-            answer.reason = Reason::NeedRises {
-                need: method.amount(answer.need),
-                per_second: method.amount(state.rise.speed()),
+            answer.reason = if state.rise.lead() >= method.grain() {
+                let per_second = method.amount(state.rise.speed());
+                Reason::NeedRises { need, per_second }
+            } else {
+                Reason::NeedsMore { need }
             };
         }
 
@@ -146,6 +166,7 @@ impl Evaluation<'_> {
             let headroom = self.rule(resource).headroom.fraction();
             let keeps = (Size::from(reported_need) * (1.0 + headroom)).min(method.allocation);
             (answer.wanted, answer.enough) = (answer.wanted.max(keeps), answer.enough.max(keeps));
+            answer.promised = keeps;
             answer.limit_next_shrink(method, method.stop_for(keeps), None);
         }
 
@@ -163,35 +184,6 @@ impl Evaluation<'_> {
             self.follow_cache(vm, method, until, &mut answer);
         }
         answer
-    }
-
-    /// Lowers the size that the policy wants to `size` once that is `due`, and announces it until then.
-    fn return_advance(
-        &self,
-        method: &UsableMethod,
-        size: Size,
-        due: Moment,
-        answer: &mut PolicyAnswer,
-    ) {
-        let is_unasked = answer.reason == Reason::Fits || answer.wanted < method.allocation;
-        if due <= self.now && is_unasked && size < answer.wanted {
-            answer.wanted = size;
-            answer.enough = answer.enough.min(size);
-            answer.reason = Reason::UnusedAfterRise;
-        }
-        if let Some(outlook) = &mut answer.outlook
-            && outlook
-                .shrink
-                .as_ref()
-                .is_none_or(|next| due < next.not_before)
-        {
-            outlook.shrink = Some(NextShrink {
-                to: method.amount(size),
-                not_before: due.max(self.now),
-                peak: None,
-                watch_first: false,
-            });
-        }
     }
 
     /// Raises the size that the policy wants, and the size that is enough, to the strongest hint. Policies do not learn
@@ -212,6 +204,7 @@ impl Evaluation<'_> {
         };
         let at_least = Size::from(hint.at_least);
         answer.enough = answer.enough.max(at_least);
+        answer.promised = answer.promised.max(at_least);
         // The VM can have part of a step more than the hint requires.
         let is_for_hint =
             answer.reason == Reason::Fits && answer.wanted <= method.stop_for(at_least);
@@ -268,29 +261,6 @@ impl Evaluation<'_> {
             Resource::Memory => answer.from_spare = Some((own, GrowReason::Start)),
         }
     }
-}
-
-/// See [`PolicyAnswer::for_rise`].
-fn size_for_rise(
-    vm: &VmView,
-    usage: &Usage,
-    method: &UsableMethod,
-    state: &ResourceLearned,
-) -> Size {
-    let ahead = state.rise.ahead();
-    let margin = Size::from(least_free(vm, usage.least));
-    // A balloon keeps pace with a slow rise, which may therefore use half of the margin.
-    let usable = if state.rise.speed().0 > KEEPS_PACE {
-        Size::ZERO
-    } else {
-        margin * 0.5
-    };
-    let runs_out =
-        ahead >= method.grain() && Size::from(usage.least) + ahead > method.allocation + usable;
-    if !runs_out || method.method != memory_method(vm) {
-        return Size::ZERO;
-    }
-    method.allocation + (state.rise.speed() * STEP_COVERS).max(margin * 2.0)
 }
 
 /// The need plus one and a half reserves. With less, the next small rise of the need would undo a shrink.

@@ -19,8 +19,8 @@ use super::range::Range;
 use super::{Evaluation, live, watchdog};
 use crate::gates::{self, LOW_READINGS};
 use crate::learned::{Learned, ManualEditHold, ReachedCap};
-use crate::readings::{is_set_by_agent, is_starting};
-use crate::tuning::BETWEEN_STEPS;
+use crate::readings::is_starting;
+use crate::tuning::{BETWEEN_STEPS, CACHE_REFILL};
 
 impl Evaluation<'_> {
     /// The proposal for the `findings` of [`Self::learn`].
@@ -126,7 +126,8 @@ impl Evaluation<'_> {
         let resting_size =
             (proposal.verdict.max).and_then(|max| self.resting_size(vm, first, max.into()));
         proposal.resting_size = resting_size;
-        let at_rest = resting_size.and_then(|size| self.reason_at_rest(vm, first, size, &answer));
+        let at_rest =
+            resting_size.and_then(|size| self.reason_at_rest(vm, first, size, &answer, learned));
         // The policy does not take the guest below its resting size.
         let least = resting_size.map_or(Size::ZERO, |size| size.min(first.allocation));
         if resting_size.is_some() {
@@ -149,8 +150,9 @@ impl Evaluation<'_> {
         let min = proposal.verdict.min.map_or(Size::ZERO, Size::from);
         let highest = methods.ceiling();
         let from_spare = answer.from_spare.map(|(size, _)| size);
-        let method =
+        let present =
             methods.method_towards(answer.wanted.max(min).max(from_spare.unwrap_or_default()));
+        let method = self.start_of_change(vm, &present, &answer, &mut proposal);
         proposal.verdict.method = Some(method.method);
         proposal.verdict.wanted = Some(method.amount(answer.wanted.max(least)));
         if method.grows_to(method.configured_size(vm)) {
@@ -164,7 +166,8 @@ impl Evaluation<'_> {
                 (method.valid_sizes.stop_at_least(calm) - method.allocation).max(Size::ZERO);
         }
         let range = Range::for_change(&self.limits(vm, &method), &method, highest);
-        let to = wanted_stop(vm, &method, &range, &answer).max(least);
+        let to = wanted_stop(vm, &method, &range, &answer).max(least.min(method.allocation));
+        let surplus = self.surplus(vm, &present, &range, &answer, learned);
         proposal.low_reading = method.shrinks_to(to).then_some(read);
         match self.evaluate_change(vm, &method, &range, to, answer, learned) {
             Ok((to, reason)) if self.vm_settings().mode == Mode::Auto => {
@@ -175,10 +178,10 @@ impl Evaluation<'_> {
                     // A grown VM that wants still more must not keep its memory while the node runs out.
                     if self.node.is_running_out
                         && method.method.moves_balloon()
-                        && method.shrinks_to(method.configured_size(vm))
+                        && present.shrinks_to(present.configured_size(vm))
                     {
                         proposal.adjustment_if_refused = self
-                            .adjustment(vm, &method, &range, &sizes, learned)
+                            .adjustment(vm, &present, &range, &sizes, learned)
                             .map(Box::new);
                     }
                     let size = resting_size
@@ -209,7 +212,11 @@ impl Evaluation<'_> {
                     }
                     _ => reason,
                 };
-                proposal.adjustment = self.adjustment(vm, &method, &range, &sizes, learned);
+                proposal.adjustment = self.adjustment(vm, &present, &range, &sizes, learned);
+                proposal.surplus = surplus;
+                if resource == Resource::Memory && !method.grows_to(to) {
+                    self.ask_for_cache(vm, &method, &range, &mut proposal, learned);
+                }
             }
         }
 
@@ -219,12 +226,33 @@ impl Evaluation<'_> {
             proposal.reclaimable_reading = adjustment.can_shrink.then_some(read);
             let calm = state.calm.after(proposal.reclaimable_reading);
             let continues =
-                self.is_buffer_gone(resource) && (is_set_by_agent(vm) || is_starting(vm));
+                self.is_buffer_gone(resource) && (state.balloon.is_agents(vm) || is_starting(vm));
             adjustment
                 .shrinks_to
                 .take_if(|_| calm.readings < LOW_READINGS && !continues);
         }
         proposal
+    }
+
+    /// The method as the change of this tick finds it. If the balloon of a boot would take memory that the guest needs, the scale-up starts
+    /// from its target. The guest has that memory already, so it needs no grant for it while the node has its reserve.
+    fn start_of_change(
+        &self,
+        vm: &VmView,
+        present: &UsableMethod,
+        answer: &PolicyAnswer,
+        proposal: &mut Proposal,
+    ) -> UsableMethod {
+        let at_target = present.at_target();
+        if present.to_target >= Size::ZERO || !at_target.grows_to(answer.for_rise) {
+            return present.clone();
+        }
+        if !self.node.is_below_reserve {
+            let margin = Size::from(gates::margin(vm, answer.need.to_mib()));
+            let used = present.valid_sizes.stop_at_least(answer.need + margin);
+            proposal.occupied = (used.min(present.allocation) - present.target()).max(Size::ZERO);
+        }
+        at_target
     }
 
     /// Explains why a guest keeps its size, if the agent has reclaimed it below `rests_at`, or if only `rests_at`
@@ -235,8 +263,9 @@ impl Evaluation<'_> {
         method: &UsableMethod,
         resting_size: Size,
         answer: &PolicyAnswer,
+        learned: &Learned,
     ) -> Option<Reason> {
-        if is_held_below(vm, method, resting_size) {
+        if is_held_below(vm, method, resting_size, learned) {
             let original = method.amount(resting_size);
             return Some(Reason::Reclaimable { original });
         }
@@ -288,47 +317,34 @@ impl Evaluation<'_> {
             });
         }
         self.check_obstacles(vm, method, false, learned)?;
-        let low = learned.state(vm.id, resource).low;
+        let state = learned.state(vm.id, resource);
+        // A step from the size of a balloon that is still inflating would raise its target.
+        let sizes = state.balloon.size_and_target(vm, self.now);
+        if method.method.moves_balloon() && sizes.is_some_and(|(size, target)| target < size) {
+            return Err(Reason::InProgress);
+        }
+        let low = state.low;
         if low.after(Some(answer.read)).readings < LOW_READINGS {
             return Err(Reason::FirstLowReading);
         }
-        let to = if answer.reason == Reason::UnusedAfterRise {
-            self.take_back_advance(vm, method, to, learned)?
-        } else {
-            self.shrink(
-                vm,
-                method,
-                to,
-                self.vm_settings().cooldown.down,
-                self.watch_end(vm, resource, learned),
-                learned,
-            )?
+        let cooldown = self.vm_settings().cooldown.down;
+        // The guest has done without a surplus until recently, so it is not watched first.
+        let to = match answer.reason {
+            Reason::UnusedAfterRise | Reason::UnusedCache { was_in_vain: true } => {
+                let cooldown = cooldown.min(BETWEEN_STEPS);
+                self.shrink(vm, &method.in_one_step(), to, cooldown, None, learned)?
+            }
+            // After each step, a database that still uses the cache has the time to show that.
+            Reason::UnusedCache { was_in_vain: false } => {
+                self.shrink(vm, method, to, cooldown.min(CACHE_REFILL), None, learned)?
+            }
+            _ => {
+                let watch_end = self.watch_end(vm, resource, learned);
+                self.shrink(vm, method, to, cooldown, watch_end, learned)?
+            }
         };
         let reason = range.out_of_range_reason(method, &self.current);
         Ok((to, reason.unwrap_or(answer.reason)))
-    }
-
-    /// Limits the shrink to `to` that takes back the memory which a rise has not used. The guest has had that size until minutes ago, so
-    /// it is not watched first, and a balloon gets there in one change.
-    fn take_back_advance(
-        &self,
-        vm: &VmView,
-        method: &UsableMethod,
-        to: Size,
-        learned: &Learned,
-    ) -> Result<Size, Reason> {
-        let mut method = method.clone();
-        if method.method.moves_balloon() {
-            method.shrink_at_most = Size::INFINITE;
-        }
-        self.shrink(
-            vm,
-            &method,
-            to,
-            self.vm_settings().cooldown.down.min(BETWEEN_STEPS),
-            None,
-            learned,
-        )
     }
 
     /// Evaluates a scale-up to `to`: a value that an admin set by hand, the VM's budget, and the obstacles of this moment.
@@ -442,7 +458,7 @@ impl Evaluation<'_> {
                 return Ok(());
             }
             // The cooldown prevents flapping, but the scale-ups of one rise follow each other at once.
-            let rises = state.rise.ahead() >= method.grain();
+            let rises = state.rise.lead() >= method.grain();
             let cooldown = if rises {
                 Duration::ZERO
             } else {

@@ -8,6 +8,7 @@ use vm_autoscale_model::{
     VmView,
 };
 
+use super::live::memory_method;
 use super::measure;
 use super::methods::{self, Methods, UsableMethod, usable_method};
 use super::page_cache::record_cache_misses;
@@ -15,8 +16,7 @@ use super::range::{Range, as_configured};
 use super::{Evaluation, watchdog};
 use crate::gates;
 use crate::learned::{Learned, ResourceLearned};
-use crate::policy::{self, Observation, Policy, Want, program};
-use crate::tuning::SMALL_JOB;
+use crate::policy::{Observation, Policy, Want, program};
 use crate::usage::Usage;
 
 /// The result of this step for a resource that has a method.
@@ -37,8 +37,6 @@ pub(super) struct Measurement {
     pub(super) want: Want,
     /// The size that the guest keeps while other VMs have idle memory. After that, [`Want::enough`] applies.
     pub(super) peak_size: Size,
-    /// The size without the memory that the guest has got ahead of a rise and not used, and the time from which it applies.
-    pub(super) without_advance: Option<(Size, Moment)>,
     /// The next question to the VM's policy program.
     pub(super) question: Option<ProgramQuestion>,
 }
@@ -78,7 +76,7 @@ impl Evaluation<'_> {
         resource: Resource,
         learned: &mut Learned,
     ) -> Result<Findings, Reason> {
-        let methods = self.methods(vm, resource, learned)?;
+        let mut methods = self.methods(vm, resource, learned)?;
         learned.track_identity(vm);
         if let Some(uptime) = vm.uptime.get() {
             learned.forget_failures_before(vm.id, self.now - uptime);
@@ -89,6 +87,9 @@ impl Evaluation<'_> {
         let state = learned.state_mut(vm.id, resource);
         if resource == Resource::Cpu {
             state.offline_vcpus.record_reading(vm, self.now);
+        } else if let Some(size) = vm.memory.balloon.actual.get().or(vm.memory.ceiling.get()) {
+            state.balloon.record_size(vm, size, self.now);
+            methods = methods.with_moving_balloon(state.balloon.distance_to_target(vm, self.now));
         }
         let measured = self.record_usage(vm, &methods, state);
         Ok(Findings { methods, measured })
@@ -118,7 +119,7 @@ impl Evaluation<'_> {
         Ok(methods.within_total_memory(|method| self.limits(vm, method).memory_max))
     }
 
-    /// Gives the usage to the policy, and to the rules for kills and for the page cache.
+    /// Gives the usage to the policy, and to the rules for kills, for rises and for the page cache.
     fn record_usage(
         &self,
         vm: &VmView,
@@ -129,11 +130,6 @@ impl Evaluation<'_> {
         let resource = method.method.resource();
         let widest = as_configured(self.widest, self.vm_settings(), vm, method);
         let range = Range::within_limits(&widest, method, methods.ceiling());
-        if resource == Resource::Memory
-            && let Some(size) = vm.memory.balloon.actual.get().or(vm.memory.ceiling.get())
-        {
-            state.balloon.record_size(vm, size, self.now);
-        }
         let mut usage = measure::measure(vm, method.method, self.now, self.oldest, Some(state))?;
         // The usage of a VM also drops when the VM gets a new QEMU process. After a gap, a drop need not be sudden.
         let started = vm.uptime.get().map(|uptime| self.now - uptime);
@@ -145,10 +141,8 @@ impl Evaluation<'_> {
         state.watch(self.now, self.longest_gap);
         let mut under_pressure = usage.under_pressure;
         if resource == Resource::Memory {
-            let need = usage.samples.last().map(|sample| sample.value.to_mib());
-            usage.least = (usage.least).max(watchdog::least_size(vm, need.unwrap_or_default()));
-            let need = Size::from(need.unwrap_or_default());
-            state.rise.record(need, usage.read);
+            usage.least = (usage.least).max(watchdog::least_size(vm, usage.need().to_mib()));
+            state.rise.record(usage.need(), usage.read);
             let kills = state.kills.get_or_insert_default();
             kills.ignore_outdated_pressure_events(&mut usage, method.allocation);
             usage.under_pressure |= state.balloon.confirm_deflation(&usage, self.now);
@@ -156,13 +150,13 @@ impl Evaluation<'_> {
             let was_killed =
                 kills.record(self.now, &usage, &state.rise, method.allocation, range.top);
             usage.under_pressure |= was_killed;
-            state.advance = state
-                .advance
-                .filter(|_| !was_killed)
-                .and_then(|advance| advance.with_need(need, self.now));
+            if was_killed {
+                state.lead = None;
+            }
+            self.record_lead(vm, method, &usage, state);
             record_cache_misses(vm, state, self.now);
+            self.record_cache_growth(vm, method, &usage, state);
         }
-        let without_advance = self.size_without_advance(vm, method, state);
         let (want, peak_size, question) = self.run_policy(vm, methods, &range, &usage, state);
         Ok(Measurement {
             usage,
@@ -170,44 +164,8 @@ impl Evaluation<'_> {
             range,
             want,
             peak_size,
-            without_advance,
             question,
         })
-    }
-
-    /// See [`Measurement::without_advance`]. Forgets an advance of which nothing is left.
-    fn size_without_advance(
-        &self,
-        vm: &VmView,
-        method: &UsableMethod,
-        state: &mut ResourceLearned,
-    ) -> Option<(Size, Moment)> {
-        let advance = state.advance?;
-        let peak = advance.peak.to_mib();
-        let free = Size::from(gates::least_free(vm, peak));
-        let size = policy::memory_for_peak(self.vm_settings(), peak).map(|size| {
-            let resting_size = self
-                .resting_size(vm, method, Size::INFINITE)
-                .unwrap_or_default();
-            // With less than half a reserve to spare, the next small rise would undo the shrink.
-            let calm =
-                Size::from(size.max(watchdog::least_size(vm, peak))).max(advance.peak + free * 1.5);
-            calm.max(advance.from).max(resting_size)
-        });
-        let size = size.filter(|size| method.shrinks_to(method.stop_for(*size)));
-        state
-            .advance
-            .take_if(|_| size.is_none() && advance.ends(vm.kind()) <= self.now);
-        let size = size?;
-        let advance = state.advance.as_mut()?;
-        // Without the advance, the present rise would get another one.
-        let ahead = state.rise.ahead();
-        if ahead >= SMALL_JOB.into()
-            && measure::current_usage(vm, method.method) + free + ahead > size
-        {
-            advance.prolong(self.now);
-        }
-        Some((size, advance.ends(vm.kind())))
     }
 
     /// Gives the measurements to the policy of the VM. Returns its answer, [`Measurement::peak_size`], and the next question
@@ -240,6 +198,7 @@ impl Evaluation<'_> {
             grain: method.finest_step(),
             step_down: method.least_step_down(),
             overhead: method.overhead(),
+            has_lead: methods.method_for_growth().method == memory_method(vm),
             settings: self.rule(resource),
         };
 

@@ -5,8 +5,6 @@
 use super::methods::UsableMethod;
 use crate::gates;
 use crate::learned::{BalloonState, ResourceLearned};
-use crate::readings::is_set_by_agent;
-use crate::tuning::{NEXT_STEP_BEFORE, WORTHWHILE};
 use vm_autoscale_model::{
     GuestKind, HandOverGap, Hold, Method, Mib, Missing, Moment, Power, Reading, Reason, Resource,
     Size, Snapshot, VmView,
@@ -66,7 +64,7 @@ pub(super) fn check_raise(
     check_migration(vm)?;
     // A pause must not cause an OOM kill in a guest whose memory the agent has reclaimed.
     let runs_out = is_running_out(vm, method, state);
-    if !(runs_out && is_set_by_agent(vm)) {
+    if !(runs_out && state.balloon.is_agents(vm)) {
         check_pause(snapshot)?;
     }
 
@@ -79,14 +77,7 @@ pub(super) fn check_raise(
         .chain(state.balloon.rises_to(now).map(Size::from));
     let to = method.position_for(to);
     let is_overtaken = |target: Size| {
-        let arrives = target - method.position
-            <= (state.rise.speed() * NEXT_STEP_BEFORE).max(WORTHWHILE.into());
-        let ahead = if arrives {
-            state.rise.ahead()
-        } else {
-            Size::ZERO
-        };
-        to > target && (under_pressure || needs_more(vm, method, target - ahead, 0.5))
+        to > target && (under_pressure || needs_more(vm, method, target - state.rise.lead(), 1.0))
     };
     // Until the file has `shares: 0`, pvestatd can replace the target.
     let was_stopped = runs_out
@@ -133,7 +124,7 @@ pub(crate) fn is_running_out(vm: &VmView, method: &UsableMethod, state: &Resourc
         .need
         .value()
         .is_some_and(|need| gates::is_under_pressure(vm, need))
-        || needs_more(vm, method, method.position - state.rise.ahead(), 1.0)
+        || needs_more(vm, method, method.position - state.rise.lead(), 1.0)
 }
 
 /// Whether the guest would have less than this `fraction` of its margin free with `method` at `position`.
@@ -154,7 +145,7 @@ pub(crate) fn needs_more(
 pub(crate) fn reclaimed(vm: &VmView, balloon: &BalloonState, max: Mib, now: Moment) -> Size {
     let sizes = balloon.size_and_target(vm, now);
     let sizes = sizes.filter(|_| {
-        is_set_by_agent(vm) && vm.kind() == GuestKind::Qemu && vm.power != Power::Stopped
+        balloon.is_agents(vm) && vm.kind() == GuestKind::Qemu && vm.power != Power::Stopped
     });
     let configured = Size::from(vm.configured_options.most_memory().min(max));
     sizes.map_or(Size::ZERO, |(current, target)| {

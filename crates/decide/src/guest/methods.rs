@@ -26,6 +26,8 @@ pub(crate) struct UsableMethod {
     /// The position of the method for that size. DIMMs: all memory of the VM. Balloon: its size, including DIMMs
     /// that are not online. vCPUs: all plugged vCPUs.
     pub(crate) position: Size,
+    /// See [`crate::learned::BalloonState::distance_to_target`]. Zero for other methods than the balloon.
+    pub(crate) to_target: Size,
     /// The largest size that the running VM can have.
     pub(crate) ceiling: Size,
     /// The sizes at which the method can stop.
@@ -47,6 +49,30 @@ impl UsableMethod {
     /// Converts `size` to an amount of the resource that the method moves.
     pub(crate) fn amount(&self, size: Size) -> Amount {
         self.method.resource().amount(size)
+    }
+
+    /// The allocation from which a scale-up starts.
+    pub(crate) fn target(&self) -> Size {
+        self.allocation + self.to_target
+    }
+
+    /// The method once its balloon has reached the target.
+    pub(crate) fn at_target(&self) -> Self {
+        Self {
+            allocation: self.target(),
+            position: self.position + self.to_target,
+            to_target: Size::ZERO,
+            ..self.clone()
+        }
+    }
+
+    /// The method for a shrink of any size in one change, if it is a balloon. That is stopped on its way if the guest needs the memory.
+    pub(crate) fn in_one_step(&self) -> Self {
+        let mut method = self.clone();
+        if self.method.moves_balloon() {
+            method.shrink_at_most = Size::INFINITE;
+        }
+        method
     }
 
     /// Whether a change to `size` would be a scale-up by at least one step.
@@ -147,6 +173,14 @@ impl Methods {
     /// The same methods, for a guest that may only grow.
     pub(crate) fn without_shrinks(mut self) -> Self {
         self.first.no_shrink = Some(MethodObstacle::PreviousMethod.into());
+        self
+    }
+
+    /// The same methods with a balloon that has this `distance` to its target.
+    pub(crate) fn with_moving_balloon(mut self, distance: Size) -> Self {
+        if self.first.method.moves_balloon() {
+            self.first.to_target = distance;
+        }
         self
     }
 
@@ -392,6 +426,7 @@ fn measured_method(
         method: state.method,
         allocation: size(&state.allocation)?,
         position: size(&state.position)?,
+        to_target: Size::ZERO,
         ceiling: state.ceiling.into(),
         valid_sizes: state.stops.clone(),
         shrink_at_most: at_most(state.shrink_at_most),

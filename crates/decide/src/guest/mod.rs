@@ -5,8 +5,10 @@
 
 pub(crate) mod adjustment;
 mod answer;
+mod cache_growth;
 pub(crate) mod failover_fit;
 mod judge;
+mod lead;
 pub(crate) mod learn;
 pub(crate) mod least_size;
 pub(crate) mod live;
@@ -19,6 +21,7 @@ mod page_cache;
 pub(crate) mod proposal;
 mod range;
 pub(crate) mod request;
+pub(crate) mod surplus;
 pub(crate) mod watchdog;
 
 use std::borrow::Cow;
@@ -136,6 +139,8 @@ struct Evaluation<'a> {
     node: NodePressure,
     /// [`VmSettings::shrinks_always`] for CPU and for memory.
     shrinks_always: [bool; 2],
+    /// Whether the guest has a price or a budget.
+    is_billed: bool,
     /// Whether the guest only gets back what the agent has taken: see [`opted_out`].
     has_opted_out: bool,
 }
@@ -162,6 +167,7 @@ impl<'a> Evaluation<'a> {
             host: &settings.host,
             node,
             shrinks_always: [false; 2],
+            is_billed: own.is_billed(&settings.ledger),
             has_opted_out: false,
         }
     }

@@ -6,12 +6,11 @@
 use std::time::Duration;
 
 use vm_autoscale_model::{
-    Cores, CpuMethod, GuestKind, Limits, MemoryMethod, Method, MethodState, Mib, Mode, Power,
-    Resource, Shrink, Size, Snapshot, VmSettings, VmView,
+    Cores, CpuMethod, GuestKind, Limits, MemoryMethod, Method, MethodState, Mode, Power, Resource,
+    Shrink, Size, Snapshot, VmSettings, VmView,
 };
 
 use crate::learned::{BalloonState, Learned, size_at_start};
-use crate::readings::is_set_by_agent;
 
 /// The settings with which `resource` of `vm` returns to its configured size, if it has opted out and is still below that. `own` are
 /// the present settings of a selected guest.
@@ -47,7 +46,7 @@ pub(super) fn settings_for_return(
     // An admin can have applied a lasting size to a selected guest, but only an agent reclaims memory.
     let is_agents = was_automatic.is_some()
         || own.is_none()
-        || resource == Resource::Memory && has_reclaimed_memory(vm);
+        || resource == Resource::Memory && state.balloon.has_reclaimed(vm);
     let settings = match resource {
         _ if !is_agents => None,
         Resource::Cpu => for_cpu(vm, own),
@@ -65,11 +64,6 @@ fn is_automatic(own: &VmSettings, resource: Resource) -> bool {
         Resource::Memory => own.memory.method == MemoryMethod::Off,
     };
     own.mode == Mode::Auto && !is_off
-}
-
-fn has_reclaimed_memory(vm: &VmView) -> bool {
-    let has = vm.memory.balloon.actual.get();
-    has.is_some_and(|has| has + Mib(1) < size_at_start(vm))
 }
 
 /// Whether this tick would show it if the agent had left `vm` below its configured size. A stopped guest has the agent's values only in
@@ -144,7 +138,7 @@ fn for_memory(vm: &VmView, own: Option<&VmSettings>, balloon: &BalloonState) -> 
     let has_lower_target = balloon
         .outgrown_target(vm)
         .is_some_and(|target| target < size);
-    (is_set_by_agent(vm) && is_reduced || has_lower_target).then(|| {
+    (balloon.is_agents(vm) && is_reduced || has_lower_target).then(|| {
         let mut settings = built_in(own);
         settings.memory.max = Some(size);
         settings

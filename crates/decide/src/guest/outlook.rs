@@ -69,11 +69,13 @@ impl Evaluation<'_> {
             (outlook.shrinks_below, outlook.shrink) = (None, None);
         }
         outlook.shrink = outlook.shrink.and_then(|mut shrink| {
-            // Memory that a rise has not used goes back without a time of watching.
-            let has_advance = learned.state(vm.id, resource).advance.is_some();
+            // A surplus goes back without a time of watching.
+            let state = learned.state(vm.id, resource);
+            let is_surplus = state.cache_growth.is_some()
+                || (state.lead).is_some_and(|lead| shrink.not_before <= lead.ends().max(self.now));
             let watch_end = self
                 .watch_end(vm, resource, learned)
-                .filter(|_| !has_advance);
+                .filter(|_| !is_surplus);
             if let Some(end) = watch_end.filter(|end| shrink.not_before < *end) {
                 (shrink.not_before, shrink.watch_first) = (end, true);
             }

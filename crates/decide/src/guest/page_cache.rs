@@ -2,7 +2,7 @@
 //!
 //! A guest that keeps reading from its disks while its cache is full grows by half, up to its configured size. The guest
 //! keeps this memory for three hours after the last such reads, or for a day if they followed a shrink. On a full node,
-//! [`crate::node::memory_rule`] serves this cache after needs and before idle caches.
+//! [`crate::node::memory_rule`] serves this cache after needs and before idle caches. [`super::cache_growth`] goes on above that size.
 
 use vm_autoscale_model::report::MANY_CACHE_MISSES;
 use vm_autoscale_model::{Mib, Moment, Reason, Resource, Size, VmView};
@@ -13,12 +13,10 @@ use super::answer::PolicyAnswer;
 use super::methods::UsableMethod;
 use crate::learned::ResourceLearned;
 use crate::policy::SHORTAGE_FACTOR;
-use crate::tuning::{
-    CACHE_KEPT, CACHE_KEPT_AFTER_SHRINK, CACHE_MISSED_AFTER_SHRINK, CACHE_STEP, NUMA_RESERVE,
-};
+use crate::tuning::{CACHE_KEPT, CACHE_KEPT_AFTER_SHRINK, CACHE_STEP, NUMA_RESERVE};
 
 /// The reads per second of a guest whose cache is too small.
-fn many_misses(vm: &VmView) -> Option<Mib> {
+pub(super) fn many_misses(vm: &VmView) -> Option<Mib> {
     vm.memory
         .cache_misses
         .filter(|reads| *reads >= MANY_CACHE_MISSES)
@@ -26,17 +24,8 @@ fn many_misses(vm: &VmView) -> Option<Mib> {
 
 /// Adds the reads of this tick to the time in which the guest keeps its cache.
 pub(super) fn record_cache_misses(vm: &VmView, state: &mut ResourceLearned, now: Moment) {
-    let was_shrunk = state
-        .last_shrink
-        .is_some_and(|at| at <= now && now.since(at) <= CACHE_MISSED_AFTER_SHRINK);
-    let kept = if was_shrunk {
-        CACHE_KEPT_AFTER_SHRINK
-    } else {
-        CACHE_KEPT
-    };
-    let until = state
-        .keep_cache_until
-        .max(many_misses(vm).map(|_| now + kept));
+    let kept_until = many_misses(vm).map(|_| state.cache_kept_until(CACHE_KEPT, now));
+    let until = state.keep_cache_until.max(kept_until);
     // An end beyond the longest time comes from a wrong clock.
     state.keep_cache_until = until
         .filter(|until| *until > now)
@@ -89,7 +78,7 @@ impl Evaluation<'_> {
 }
 
 /// The next size of a guest whose cache is too small, up to `most`; `None` if its NUMA nodes have no capacity for it.
-fn size_for_cache(vm: &VmView, method: &UsableMethod, most: Size) -> Option<Size> {
+pub(super) fn size_for_cache(vm: &VmView, method: &UsableMethod, most: Size) -> Option<Size> {
     let (has, stops) = (method.allocation, &method.valid_sizes);
     let mut size = stops.stop_at_least(has * SHORTAGE_FACTOR).min(most);
     if let Some(free) = &vm.memory.bound_free {

@@ -11,6 +11,7 @@ use super::adjustment::Adjustment;
 use super::measure::{WITHOUT_CPU_METHOD, cpu_need};
 use super::methods::UsableMethod;
 use super::request::{Demand, Grant, Request};
+use super::surplus::Surplus;
 use crate::learned::{Failures, Learned};
 
 /// The proposal for one resource of one VM, made without regard to the other VMs.
@@ -44,6 +45,8 @@ pub(crate) struct Proposal {
     pub(crate) refused: Option<Request>,
     /// The scale-up that needs no capacity of the node: free huge pages, which other processes cannot use.
     pub(crate) own_capacity: Size,
+    /// The first part of a scale-up, which needs no grant because the guest occupies it already.
+    pub(crate) occupied: Size,
     /// What the guest lacks of its configured size.
     pub(crate) owed: Size,
     /// The memory that the guest lacks of its present need plus two margins. Zero for CPU.
@@ -58,12 +61,24 @@ pub(crate) struct Proposal {
     pub(crate) adjustment: Option<Adjustment>,
     /// The adjustment if the node refuses the whole scale-up.
     pub(crate) adjustment_if_refused: Option<Box<Adjustment>>,
+    /// The memory that the guest gives up first, if another one needs it.
+    pub(crate) surplus: Option<Surplus>,
+    /// The scale-up that the guest gets from idle memory of the node.
+    pub(crate) cache_request: Option<CacheRequest>,
     /// The time of the reading, if this reading calls for a shrink.
     pub(crate) low_reading: Option<Moment>,
     /// The time of the reading, if this reading allows reclaiming from the VM.
     pub(crate) reclaimable_reading: Option<Moment>,
     /// The next question to the VM's policy program.
     pub(crate) question: Option<ProgramQuestion>,
+}
+
+/// The next scale-up of a guest whose page cache is too small at its configured size.
+pub(crate) struct CacheRequest {
+    pub(crate) method: UsableMethod,
+    pub(crate) to: Size,
+    /// The amount that the guest reads each second.
+    pub(crate) reads: Mib,
 }
 
 /// The kinds of changes, in the order in which they start. A lack of memory kills programs, while a lack of CPU only
@@ -109,6 +124,7 @@ impl Proposal {
             reason,
             misses_own_size: false,
             leaves_vcpus_offline: false,
+            small_cache: None,
             outlook: None,
             peaks: Vec::new(),
             windows: Vec::new(),
@@ -131,6 +147,7 @@ impl Proposal {
             was_refused: false,
             refused: None,
             own_capacity: Size::ZERO,
+            occupied: Size::ZERO,
             owed: Size::ZERO,
             needed: Size::ZERO,
             reclaimed: Size::ZERO,
@@ -138,6 +155,8 @@ impl Proposal {
             resting_size: None,
             adjustment: None,
             adjustment_if_refused: None,
+            surplus: None,
+            cache_request: None,
             low_reading: None,
             reclaimable_reading: None,
             question: None,
@@ -185,13 +204,18 @@ impl Proposal {
         }
     }
 
-    /// The change of `method` that gives the VM the allocation `to`.
+    /// The change of `method` that gives the VM the allocation `to`. A scale-up begins where the one before it ends.
     pub(crate) fn change_to(&self, method: &UsableMethod, to: Size) -> Change {
+        let from = if to > method.target() && method.to_target > Size::ZERO {
+            method.position + method.to_target
+        } else {
+            method.position
+        };
         Change {
             vm: self.verdict.vm,
             name: self.verdict.name.clone(),
             method: method.method,
-            from: method.amount(method.position),
+            from: method.amount(from),
             to: method.amount(method.position_for(to)),
             reason: self.verdict.reason.clone(),
         }
@@ -204,13 +228,14 @@ impl Proposal {
             Reason::Hinted { .. } | Reason::PeakAhead { .. } | Reason::OutsideLimits { .. }
         );
         let needed = self.needed.min(self.owed);
-        match (demand, is_announced && !self.starved) {
+        let (from, to) = match (demand, is_announced && !self.starved) {
             (Demand::Need, false) => (Size::ZERO, needed),
             (Demand::Headroom, false) => (needed, self.owed),
             (Demand::Announced, true) => (Size::ZERO, self.owed),
             (Demand::Extra, _) => (self.owed, Size::INFINITE),
             _ => (Size::ZERO, Size::ZERO),
-        }
+        };
+        (from.max(self.occupied), to)
     }
 
     /// The part of the scale-up that is of the kind `demand`, if any.

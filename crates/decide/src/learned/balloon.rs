@@ -14,7 +14,7 @@
 //! | a guest with `deflate-on-oom` takes memory | stays, until the agent raises it | stays |
 //! | such a guest has opted out, and its size is at rest | the size | stays |
 //! | the size moves past the target or away from it in any other way | the size | unknown |
-//! | the agent restarts, or the VM migrates in | the stored target if the guest has that size; otherwise the size | as stored; otherwise unknown |
+//! | the agent restarts, or the VM migrates in | the stored target if the guest has that size, or more by `deflate-on-oom`; otherwise the size | as stored; otherwise unknown |
 //!
 //! Only the last two rows are guesses. The file follows a lasting target, and an unknown one only after a long rest.
 
@@ -68,6 +68,8 @@ struct Seen {
     written: Option<Mib>,
     /// Whether the agent's last change was a scale-up, and the size has not fallen since.
     is_raised: bool,
+    /// Whether the balloon is still on its way to the target since a boot has emptied it.
+    inflates_after_boot: bool,
     /// The last time at which QEMU may have had a higher target than this state. A rise within ten seconds moves the time, and a later
     /// one clears it.
     in_doubt: Option<Moment>,
@@ -150,6 +152,10 @@ impl BalloonState {
             target = Target::new(size, SetBy::Unknown);
         }
 
+        let has_booted = is_emptied || boots(vm) && target.set_by != SetBy::Agent;
+        seen.inflates_after_boot =
+            (seen.inflates_after_boot || has_booted) && size > target.size + Mib(1);
+
         let highest = running_targets(vm).fold(target.size, Mib::max);
         let can_deflate = deflates && !vm.memory.auto_ballooning().can_raise();
         seen.deflation = match seen.deflation {
@@ -214,6 +220,7 @@ impl BalloonState {
         seen.in_doubt = None;
         if !change.grows() {
             seen.fell = Some(done.at);
+            seen.inflates_after_boot = false;
         }
         // The next size is compared with the result of the change.
         if let Some(reached) = reached {
@@ -293,6 +300,23 @@ impl BalloonState {
         Some((current.into(), target))
     }
 
+    /// The distance from the size of `vm` to the target from which a scale-up starts: positive while the last scale-up is arriving, and
+    /// negative while the balloon inflates after a boot. A shrink of the agent is stopped instead, so it does not count.
+    pub(crate) fn distance_to_target(&self, vm: &VmView, now: Moment) -> Size {
+        let Some((current, target)) = self.size_and_target(vm, now) else {
+            return Size::ZERO;
+        };
+        let mut running = vm.running_changes.iter();
+        let is_shrinking = running
+            .any(|change| change.method.moves_balloon() && change.to.value() < change.from.value());
+        let is_booting = self.seen.is_some_and(|seen| seen.inflates_after_boot);
+        if target > current || is_booting && !is_shrinking {
+            target - current
+        } else {
+            Size::ZERO
+        }
+    }
+
     /// The target of the agent's last scale-up, while the size is still on its way there.
     pub(crate) fn rises_to(&self, now: Moment) -> Option<Mib> {
         let seen = self
@@ -348,6 +372,20 @@ impl BalloonState {
             .map_or(SetBy::Unknown, |target| target.set_by)
     }
 
+    /// Whether an agent, and not an admin or pvestatd, has set the memory size of `vm`: this one, or by the records of the cluster an
+    /// earlier one.
+    pub(crate) fn is_agents(&self, vm: &VmView) -> bool {
+        let mut recorded = vm.set_by_agent.iter();
+        self.set_by() == SetBy::Agent
+            || recorded.any(|method| method.resource() == Resource::Memory)
+    }
+
+    /// Whether `vm` has less than the size in its file, to which only an agent reduces it.
+    pub(crate) fn has_reclaimed(&self, vm: &VmView) -> bool {
+        let has = vm.memory.balloon.actual.get();
+        has.is_some_and(|has| has + Mib(1) < size_at_start(vm)) && self.is_agents(vm)
+    }
+
     /// Whether the agent has set a size that the file is to get.
     pub(crate) fn is_lasting(&self) -> bool {
         self.target.as_ref().is_some_and(|target| target.is_lasting)
@@ -390,6 +428,7 @@ impl Seen {
             configured: Mib::ZERO,
             written: None,
             is_raised: false,
+            inflates_after_boot: false,
             in_doubt: Some(now),
             deflation: Deflation::None,
         }
@@ -424,8 +463,13 @@ impl Seen {
 /// The target of a guest that has `size` when this process first sees it.
 fn first_target(vm: &VmView, size: Mib, stored: Option<Target>) -> Target {
     let in_file = size_at_start(vm);
+    // A driver that has deflated its balloon goes back to the old target at the guest's next reboot.
+    let has_deflated = |stored: &Target| {
+        vm.memory.balloon.deflates_on_oom && stored.size < size && size != in_file && !boots(vm)
+    };
     match stored {
         Some(stored) if stored.size == size && !(boots(vm) && size == all_memory(vm)) => stored,
+        Some(stored) if has_deflated(&stored) && !vm.resumed => stored,
         _ if boots(vm) || size == in_file => Target::new(in_file, SetBy::File),
         _ => Target::new(size, SetBy::Unknown),
     }

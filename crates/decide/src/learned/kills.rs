@@ -9,7 +9,7 @@ use super::Rise;
 use crate::gates::memory_margin;
 use crate::policy::{FULL, SHORTAGE_FACTOR};
 use crate::tuning::{
-    CONFIRMED_WITHIN, DROP_OF_KILL, GROWTH_WAITS, KEEPS_PACE, NEARLY_FULL, SMALL_STEP,
+    CONFIRMED_WITHIN, DROP_OF_KILL, FAST_RISE, GROWTH_WAITS, NEARLY_FULL, SMALL_STEP,
     STEADY_PEAK_COUNTS, UNSEEN_RISE,
 };
 use crate::usage::Usage;
@@ -92,7 +92,7 @@ impl Kills {
     }
 
     fn record_steady_peak(&mut self, usage: &Usage, rise: &Rise, now: Moment) {
-        let need = usage.samples.last().map_or(Size::ZERO, |last| last.value);
+        let need = usage.need();
         self.steady_peak
             .take_if(|(_, at)| *at > now || now.since(*at) > STEADY_PEAK_COUNTS);
         if rise.speed() < SMALL_STEP.into() && self.steady_peak.is_none_or(|(peak, _)| need >= peak)
@@ -103,10 +103,10 @@ impl Kills {
 
     /// Whether usage dropped after a rise that would have filled the guest before the next reading.
     fn dropped_from_rise(&mut self, usage: &Usage, rise: &Rise, allocation: Size) -> bool {
-        let need = usage.samples.last().map_or(Size::ZERO, |last| last.value);
+        let need = usage.need();
         // The balloon can have moved since the statistics.
         let held = self.statistics.map_or(allocation, |(_, held)| held);
-        let fills = rise.speed().0 > KEEPS_PACE && need + rise.speed() * UNSEEN_RISE >= held;
+        let fills = rise.speed().0 > FAST_RISE && need + rise.speed() * UNSEEN_RISE >= held;
         let killed_below = std::mem::replace(
             &mut self.killed_below,
             fills.then_some(need - held * DROP_OF_KILL),
@@ -116,7 +116,7 @@ impl Kills {
 
     /// Whether usage dropped as it does after a kill. A spike counts as the usage before.
     fn dropped_from_full(&mut self, usage: &Usage, allocation: Size) -> bool {
-        let need = usage.samples.last().map_or(Size::ZERO, |last| last.value);
+        let need = usage.need();
         let Some((before, held)) = self.before.replace((need, allocation)) else {
             return false;
         };

@@ -11,11 +11,13 @@ use vm_autoscale_model::{
     VmId, VmView,
 };
 
-mod advance;
 mod backoff;
 mod balloon;
+mod cache_growth;
 mod kills;
+mod lead;
 mod manual_edit_hold;
+mod node_usage;
 mod offline_vcpus;
 mod resource;
 mod rise;
@@ -57,7 +59,7 @@ pub struct Learned {
     pub(super) stops: stops::Stops,
     /// The rise of the memory that is in use on the node.
     #[serde(skip)]
-    pub(super) node_usage: Rise,
+    pub(super) node_usage: node_usage::NodeUsage,
 }
 
 impl Default for Learned {
@@ -70,7 +72,7 @@ impl Default for Learned {
             memory: None,
             committed: None,
             stops: stops::Stops::default(),
-            node_usage: Rise::default(),
+            node_usage: node_usage::NodeUsage::default(),
         }
     }
 }
@@ -270,6 +272,10 @@ impl Learned {
                 later(&mut resource.undone);
                 later(&mut resource.refused);
                 later(&mut resource.keep_cache_until);
+                later(&mut resource.no_cache_growth_until);
+                if let Some(growth) = &mut resource.cache_growth {
+                    growth.until = growth.until + advance;
+                }
                 resource.changes.iter_mut().for_each(|at| *at += minutes);
             }
             for hold in vm.holds.values_mut() {

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::advance::Advance;
+use super::cache_growth::CacheGrowth;
 use super::kills::Kills;
+use super::lead::Lead;
 use super::offline_vcpus::OfflineVcpus;
 use super::{BalloonState, Rise};
 use crate::policy;
+use crate::tuning::{CACHE_KEPT_AFTER_SHRINK, CACHE_MISSED_AFTER_SHRINK, GROWN_CACHE_KEPT};
 use vm_autoscale_model::{Caps, ChangeResult, MOST_CHANGES, Moment, Outcome, Per, PolicyKind};
 
 /// The time after a refusal in which the hysteresis of the capacity applies.
@@ -72,7 +74,14 @@ pub(crate) struct ResourceLearned {
     pub(crate) rise: Rise,
     /// The memory that the guest has got ahead of its last rise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) advance: Option<Advance>,
+    #[serde(rename = "advance")]
+    pub(crate) lead: Option<Lead>,
+    /// The memory that the guest has got for its page cache above its configured size.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cache_growth: Option<CacheGrowth>,
+    /// The end of the time without such growth, after it has not helped.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) no_cache_growth_until: Option<Moment>,
     /// The minutes since 1970 of the last changes, oldest first; at most [`MOST_CHANGES`].
     #[serde(default)]
     pub(crate) changes: VecDeque<i64>,
@@ -129,6 +138,19 @@ impl ResourceLearned {
     /// The last change, unless this node took the VM over since.
     pub(crate) fn last_change_here(&self) -> Option<Moment> {
         self.last_change.filter(|at| Some(*at) != self.taken_over)
+    }
+
+    /// The time until which a guest that reads heavily at `now` keeps its page cache: for the `usual` time, or for longer if a shrink
+    /// has caused the reads.
+    pub(crate) fn cache_kept_until(&self, usual: Duration, now: Moment) -> Moment {
+        let was_shrunk = self
+            .last_shrink
+            .is_some_and(|at| at <= now && now.since(at) <= CACHE_MISSED_AFTER_SHRINK);
+        if was_shrunk {
+            now + CACHE_KEPT_AFTER_SHRINK
+        } else {
+            now + usual
+        }
     }
 
     /// Whether the node had no capacity recently.
@@ -188,7 +210,9 @@ impl ResourceLearned {
         self.watched = ObservationTime::default();
         self.keep_cache_until = None;
         self.balloon = BalloonState::default();
-        self.advance = None;
+        self.lead = None;
+        self.cache_growth = None;
+        self.no_cache_growth_until = None;
     }
 
     pub(crate) fn forget_policies(&mut self) {
@@ -217,7 +241,9 @@ impl ResourceLearned {
     pub(super) fn record_change(&mut self, done: &ChangeResult) {
         let skips = self.skipped.take().map_or(0, |(in_a_row, _)| in_a_row);
         self.balloon.record_change(done);
-        self.advance = Advance::after(self.advance, done);
+        self.lead = Lead::after(self.lead, done);
+        let kept_until = self.cache_kept_until(GROWN_CACHE_KEPT, done.at);
+        self.cache_growth = CacheGrowth::after(self.cache_growth, done, kept_until);
         self.offline_vcpus.record_change(done);
         if done.outcome.moved() {
             self.last_change = Some(done.at);

@@ -17,7 +17,6 @@ use crate::guest::live::{is_running_out, known_configured_size, memory_method, n
 use crate::guest::methods::{UsableMethod, usable_method};
 use crate::guest::proposal::Proposal;
 use crate::learned::{Learned, ResourceLearned, size_at_start};
-use crate::readings::is_set_by_agent;
 use crate::tuning::{AT_REST, REPEATS_TARGET};
 
 /// The part of the plan for the guests with these `proposals` and `changes`. `node` is `None` if its memory is unknown.
@@ -39,6 +38,11 @@ pub(crate) fn live_sizes(
         let state = learned.state(vm.id, Resource::Memory);
         all.targets
             .extend(state.balloon.shown(vm).map(|target| (vm.id, target)));
+        if let Some(size) = vm.memory.balloon.actual.get()
+            && state.balloon.distance_to_target(vm, now) != Size::ZERO
+        {
+            all.moving.insert(vm.id, size);
+        }
         let Ok(method) = usable_method(vm, memory_method(vm), now, oldest) else {
             continue;
         };
@@ -147,14 +151,16 @@ impl Guest<'_> {
             current.min(self.position(self.configured))
         };
         let is_outdated = target < size.into()
-            && needs_more(vm, &self.method, target - self.state.rise.ahead(), 0.5);
-        let stops =
-            (is_agents || is_set_by_agent(vm)) && is_outdated && self.proposal.target.is_none();
+            && needs_more(vm, &self.method, target - self.state.rise.lead(), 0.5);
+        let stops = (is_agents || self.state.balloon.is_agents(vm))
+            && is_outdated
+            && self.proposal.target.is_none();
         stops.then_some(LiveSize {
             vm: vm.id,
             method: self.method.method,
             size,
             is_lasting: false,
+            moving_at: None,
         })
     }
 
@@ -172,6 +178,7 @@ impl Guest<'_> {
             method: self.method.method,
             size: self.method.position.to_mib(),
             is_lasting: false,
+            moving_at: None,
         })
     }
 

@@ -3,7 +3,7 @@
 //! [One account](NodeMemory) counts each managed VM with all that its balloon lets it touch. Each tick has three steps:
 //!
 //! 1. **Grant.** A guest that needs its own memory back gets any that is available. Other scale-ups get only memory that
-//!    is committed to nobody.
+//!    is committed to nobody. If that is too little, guests give up their [surplus](super::surplus).
 //! 2. **Divide.** The node's memory is shared out in the order of [`Rank`]: needs, recent peaks, a free buffer, configured
 //!    sizes, and last what guests have above those. This gives each guest a target size.
 //! 3. **Move.** If too little is free, guests above their target size shrink. If more is free, guests below it grow.
@@ -16,12 +16,13 @@
 
 use std::cmp::Reverse;
 
-use vm_autoscale_model::{Reason, ReclaimCause, Resource, Size};
+use vm_autoscale_model::{Amount, CacheObstacle, Reason, ReclaimCause, Resource, Size, SmallCache};
 
 use super::balance::{self, GuestTarget};
 use super::capacity::Capacity;
 use super::division::Division;
 use super::memory::NodeMemory;
+use super::surplus;
 use crate::guest::adjustment::{GrowReason, worthwhile};
 use crate::guest::proposal::{self, Proposal};
 use crate::guest::request::Demand;
@@ -58,7 +59,9 @@ enum Purpose {
 
 /// Applies the rule to the `proposals` for memory.
 pub(crate) fn apply(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
+    let available = memory.available;
     grant(proposals, memory);
+    surplus::reclaim(proposals, memory, available - memory.available);
 
     let refused = refused_below_configured_size(proposals);
     let needs = proposals.iter().filter_map(|p| p.refused);
@@ -117,6 +120,7 @@ pub(crate) fn apply(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
         balance::reclaim(&mut guests, lacks + owed, cause);
     }
     explain_refused_caches(proposals);
+    surplus::grow_caches(proposals, memory);
 }
 
 /// Sets the target sizes of the `guests` by dividing their memory plus the `free` memory by rank. `kept_free` competes in
@@ -254,10 +258,14 @@ pub(crate) fn capacity_for(
 fn explain_refused_caches(proposals: &mut [&mut Proposal]) {
     for proposal in proposals.iter_mut().filter(|p| p.target.is_none()) {
         if let Some(adjustment) = &proposal.adjustment
-            && matches!(adjustment.grow_reason, GrowReason::Cache(_))
+            && let GrowReason::Cache(reads) = adjustment.grow_reason
             && adjustment.grows_to.is_some()
         {
             proposal.verdict.reason = Reason::NoMemoryForCache;
+            proposal.verdict.small_cache = Some(SmallCache {
+                reads: Amount::Memory(reads),
+                obstacle: CacheObstacle::NoIdleMemory,
+            });
         }
     }
 }

@@ -11,3 +11,4 @@ pub(crate) mod live_sizes;
 pub(crate) mod memory;
 pub(crate) mod memory_rule;
 pub(crate) mod overcommit;
+mod surplus;

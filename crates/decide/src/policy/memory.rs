@@ -1,6 +1,6 @@
 //! The rule of `adaptive` for memory.
 //!
-//! A guest always gets its need plus a reserve at once. If scale-ups follow each other within a minute, each one doubles
+//! A guest always gets its need plus a reserve at once. If DIMMs follow each other within a minute, each scale-up doubles
 //! this reserve, up to 16 times its size. The guest shrinks to the peak of the last three hours plus headroom when one
 //! GiB above that was unused for the time `patience`, but not within this window after a scale-up. If the guest needs
 //! more again within this window, the window is an hour longer for a day.
@@ -80,7 +80,11 @@ impl MemoryRule {
         };
         let grow = (least > allocation).then(|| {
             let peak = self.window.peak(observation.now, self.window.length(&rule));
-            let ahead = self.extra_for_rise(observation, need, free(need));
+            let ahead = if observation.has_lead {
+                Size::ZERO
+            } else {
+                self.extra_for_rise(observation, need, free(need))
+            };
             // After a scale-up by less than the reserve, a slow rise would cause many more.
             let least = (least + ahead).max(allocation + free(need));
             let amount = with_headroom(observation, need.max(peak)).max(least);

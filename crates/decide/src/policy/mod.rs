@@ -80,6 +80,8 @@ pub struct Observation<'a> {
     pub step_down: Size,
     /// The amount that the method adds to a wanted size. It is a part of the allocation, but no excess.
     pub overhead: Size,
+    /// Whether the guest gets memory ahead of a rise by the rule for all policies. DIMMs do not, because they rarely go back.
+    pub has_lead: bool,
     /// The settings of this resource.
     pub settings: &'a ResourceSettings,
 }

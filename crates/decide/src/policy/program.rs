@@ -141,6 +141,7 @@ mod tests {
             max: Size(16.0),
             grain: Size(1.0),
             step_down: Size(1.0),
+            has_lead: false,
             settings: &rule,
         };
         let adaptive = Want {

@@ -104,6 +104,7 @@ impl Vm {
             max: Size(max),
             grain: Size(grain),
             step_down: Size(grain),
+            has_lead: false,
             settings: &self.settings,
         })
     }

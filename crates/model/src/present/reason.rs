@@ -29,6 +29,7 @@ macro_rules! just_changed {
         Reason::NeedsMore { .. }
             | Reason::NeedRises { .. }
             | Reason::UnusedAfterRise
+            | Reason::UnusedCache { .. }
             | Reason::Saturated { .. }
             | Reason::Throttled { .. }
             | Reason::WaitsForCpu { .. }
@@ -74,6 +75,12 @@ impl Reason {
             Self::NeedsMore { need } => format!("needs {need}"),
             Self::NeedRises { need, per_second } => format!("needs {need}, and {per_second} more each second"),
             Self::UnusedAfterRise => "has not used the memory that it got ahead of a rise".to_owned(),
+            Self::UnusedCache { was_in_vain: true } => {
+                "the larger page cache has not lowered the reads from the guest's disks".to_owned()
+            }
+            Self::UnusedCache { was_in_vain: false } => {
+                "the reads for which the guest got a larger page cache have ended".to_owned()
+            }
             Self::Saturated { usage } => format!("uses its whole allocation ({usage})"),
             Self::Throttled { usage, held_back } => {
                 format!("uses {usage}, and its CPU limit throttles it {held_back} of the time")

@@ -41,14 +41,16 @@ pub fn adaptive_rule(resource: Resource, window: Duration, patience: Duration) -
 pub fn cache_rule(reason: &Reason) -> Option<&'static str> {
     match reason.cause() {
         Reason::NotAutomatic { why, .. } => cache_rule(why),
-        Reason::CacheTooSmall { .. } | Reason::KeepsCache { .. } | Reason::NoMemoryForCache => {
-            Some(
-                "If the guest keeps reading from disk with a full page cache, the VM grows by half, up to its configured size. \
-             The VM keeps this memory for three hours after the last such reads, or for a day if they came within an \
-             hour after a shrink. On a full node, the agent takes this memory from the idle caches of VMs with the \
-                 same or a lower priority.",
-            )
-        }
+        Reason::CacheTooSmall { .. }
+        | Reason::KeepsCache { .. }
+        | Reason::NoMemoryForCache
+        | Reason::UnusedCache { .. } => Some(
+            "If the guest keeps reading from disk with a full page cache, it grows by half, up to its configured size. It keeps \
+             this memory for three hours after the last such reads, or for a day if they came within an hour after a shrink. \
+             On a full node, the agent takes this memory from the idle caches of VMs with the same or a lower priority. For \
+             small reads, as of a database, the guest grows on to a maximum that you have set, but only with idle memory, \
+             which any other guest gets first.",
+        ),
         _ => None,
     }
 }

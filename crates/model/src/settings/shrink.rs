@@ -42,7 +42,8 @@ impl VmSettings {
         }
     }
 
-    pub(crate) fn is_billed(&self, ledger: &LedgerSettings) -> bool {
+    /// Whether the guest has a price or a budget.
+    pub fn is_billed(&self, ledger: &LedgerSettings) -> bool {
         let mut prices = ledger.plan_prices(&self.profile).into_iter().flatten();
         self.budget != Budgets::default() || prices.any(|(_, prices)| *prices != Prices::default())
     }

@@ -1,7 +1,7 @@
 //! Measures how much a guest reads from its disks while its page cache cannot grow.
 //!
 //! The statistics of a guest do not show whether its cache is too small: `read()` causes no page fault. QEMU counts the
-//! reads for every kind of storage.
+//! reads for every kind of storage. For a container, only the reads of files that the kernel has dropped from its cache count.
 //!
 //! Windows reports its cache as free memory. So its cache counts as full, except after a scale-up, until the guest has read
 //! as much as it got.
@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crate::guest::GuestSystem;
 use vm_autoscale_model::{Mib, Moment};
+use vm_autoscale_pve::DiskReads;
 use vm_autoscale_pve::qmp::{Answers, GuestStats};
 
 /// The age of the last reading at which a query includes the counter again. pvestatd reads the counter every 10 s, too.
@@ -21,6 +22,24 @@ const SLOWLY_DUE_AFTER: Duration = Duration::from_secs(45);
 /// of the memory (mm/page_alloc.c: __setup_per_zone_wmarks). `lowmem_reserve_ratio` adds at most a 256th for each lower
 /// zone.
 const LITTLE_FREE: Mib = Mib(256);
+/// Reads of at least this mean size in bytes are a stream. Linux reads a file ahead in requests of 128 KiB or more (`VM_READAHEAD_PAGES`),
+/// and a database reads pages of 8 or 16 KiB.
+const STREAM_REQUEST: u64 = 96 << 10;
+
+/// The counters of one reading.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Counters {
+    pub(crate) reads: DiskReads,
+    /// The bytes that can have been in the cache before.
+    pub(crate) reread: u64,
+}
+
+/// The reads in one interval.
+#[derive(Debug, Clone, Copy)]
+struct Rate {
+    per_second: Mib,
+    are_small: bool,
+}
 
 /// The readings of one guest since its cache is full.
 #[derive(Debug, Default)]
@@ -29,10 +48,10 @@ pub(crate) struct CacheMisses {
     size: Option<Mib>,
     /// The memory that Windows got and cannot have filled with its reads yet.
     unfilled: Mib,
-    /// The time of the last reading of the counter, and its value in bytes.
-    last: Option<(Moment, u64)>,
-    /// The amount read per second in the last two intervals.
-    rates: [Option<Mib>; 2],
+    /// The time of the last reading of the counter, and its values.
+    last: Option<(Moment, Counters)>,
+    /// The last two intervals.
+    rates: [Option<Rate>; 2],
     /// Whether the intervals are those of a guest that is not managed.
     is_slow: bool,
     /// Whether the next query must include the counter.
@@ -54,28 +73,50 @@ impl CacheMisses {
             return;
         };
         let is_windows = system == GuestSystem::Windows;
-        let is_full = is_windows || is_cache_full(stats);
         let had = self.size.unwrap_or(balloon.actual);
         let unfilled = (self.unfilled + balloon.actual).saturating_sub(had);
-        let has_failed = self.is_due && !matches!(answers.disk_reads, Some(Ok(_)));
-        if !is_full || has_failed || balloon.actual > had {
+        self.unfilled = if is_windows { unfilled } else { Mib::ZERO };
+        let reads = answers.disk_reads.clone().and_then(Result::ok);
+        let counters = reads.map(|reads| Counters {
+            reads,
+            reread: reads.bytes,
+        });
+        let is_full = is_windows || is_cache_full(stats);
+        self.record_counters(now, balloon.actual, is_full, counters);
+    }
+
+    /// Adds a reading of a guest with this `size`. `counters` is `None` unless they were due and could be read.
+    pub(crate) fn record_counters(
+        &mut self,
+        now: Moment,
+        size: Mib,
+        is_full: bool,
+        counters: Option<Counters>,
+    ) {
+        let has_grown = self.size.replace(size).is_some_and(|had| size > had);
+        let has_failed = self.is_due && counters.is_none();
+        if !is_full || has_failed || has_grown {
             (self.last, self.rates) = Default::default();
         }
-        self.size = Some(balloon.actual);
-        self.unfilled = if is_windows { unfilled } else { Mib::ZERO };
 
-        if let Some(Ok(bytes)) = answers.disk_reads
+        if let Some(counters) = counters
             && is_full
         {
-            let rate = self.last.replace((now, bytes)).and_then(|(then, before)| {
-                // The counter falls if a disk is removed.
-                let read = bytes.checked_sub(before)?;
+            let last = self.last.replace((now, counters));
+            let rate = last.and_then(|(then, before)| {
+                // The counters fall if a disk is removed.
+                let read = counters.reads.bytes.checked_sub(before.reads.bytes)?;
+                let reread = counters.reread.checked_sub(before.reread)?;
+                let requests = (counters.reads.requests).saturating_sub(before.reads.requests);
                 let was_full = self.unfilled == Mib::ZERO;
                 self.unfilled = self.unfilled.saturating_sub(Mib::from_bytes(read));
-                read.checked_div(now.since(then).as_secs())
-                    .filter(|_| was_full)
+                let per_second = read.min(reread).checked_div(now.since(then).as_secs())?;
+                was_full.then(|| Rate {
+                    per_second: Mib::from_bytes(per_second),
+                    are_small: read < requests.saturating_mul(STREAM_REQUEST),
+                })
             });
-            self.rates = [self.rates[1], rate.map(Mib::from_bytes)];
+            self.rates = [self.rates[1], rate];
         }
         let due_after = if self.is_slow {
             SLOWLY_DUE_AFTER
@@ -87,7 +128,12 @@ impl CacheMisses {
 
     /// The amount that the guest has read each second in both of the last two intervals.
     pub(crate) fn per_second(&self) -> Option<Mib> {
-        Some(self.rates[0]?.min(self.rates[1]?))
+        Some(self.rates[0]?.per_second.min(self.rates[1]?.per_second))
+    }
+
+    /// Whether the reads of both intervals were too small for a stream.
+    pub(crate) fn are_small(&self) -> bool {
+        (self.rates.iter()).all(|rate| rate.is_some_and(|rate| rate.are_small))
     }
 }
 
@@ -136,7 +182,10 @@ mod tests {
                     max_mem: None,
                 })),
                 guest_stats: Ok(Some(stats)),
-                disk_reads: misses.is_due.then_some(Ok(read.0 << 20)),
+                disk_reads: misses.is_due.then_some(Ok(DiskReads {
+                    bytes: read.0 << 20,
+                    requests: read.0,
+                })),
                 ..Answers::timed_out()
             };
             readings += u32::from(misses.is_due);
@@ -157,6 +206,30 @@ mod tests {
             assert_eq!(measured(35, guest), (Some(Mib(40)), 3));
             assert_eq!(measured_every(300, 1500, guest), (Some(Mib(40)), 3));
         }
+    }
+
+    #[test]
+    fn only_small_reads_of_files_that_were_cached_are_those_of_a_database() {
+        let of_container = |request_kib: u64, reread_mib: u64| {
+            let mut misses = CacheMisses::default();
+            for second in (0..=30).step_by(10) {
+                let bytes = (40 * second) << 20;
+                let counters = Counters {
+                    reads: DiskReads {
+                        bytes,
+                        requests: bytes.checked_div(request_kib << 10).unwrap_or(0),
+                    },
+                    reread: (reread_mib * second) << 20,
+                };
+                let now = Moment::default() + Duration::from_secs(second);
+                misses.record_counters(now, Mib(1024), true, Some(counters));
+            }
+            (misses.per_second(), misses.are_small())
+        };
+        assert_eq!(of_container(8, 40), (Some(Mib(40)), true));
+        assert_eq!(of_container(128, 40), (Some(Mib(40)), false));
+        assert_eq!(of_container(8, 0), (Some(Mib::ZERO), true));
+        assert_eq!(of_container(0, 40), (Some(Mib(40)), false));
     }
 
     #[test]

@@ -6,6 +6,7 @@ use serde_json::value::RawValue;
 
 use super::connection::Connection;
 use super::session::Refusal;
+use crate::DiskReads;
 use crate::pvesh::word;
 use vm_autoscale_model::{Mib, Moment, sanitize};
 
@@ -49,8 +50,8 @@ pub struct Answers {
     pub guest_stats: QueryResult<Option<GuestStats>>,
     /// The memory that QEMU gives the guest.
     pub memory: QueryResult<MemorySize>,
-    /// The bytes that the guest has read from its disks; `None` if they were not queried.
-    pub disk_reads: Option<QueryResult<u64>>,
+    /// What the guest has read from its disks; `None` if that was not queried.
+    pub disk_reads: Option<QueryResult<DiskReads>>,
     /// The point at which the connection timed out or broke; `None` if it lasted for all queries about sizes.
     pub cut_off: Option<CutOff>,
 }
@@ -243,7 +244,7 @@ pub(super) async fn collect(mut connection: Connection<'_>, questions: Questions
         disk_reads: disks.map(|disks| {
             disks
                 .as_deref()
-                .map(bytes_read)
+                .map(disk_reads)
                 .map_err(|why| format!("query-blockstats: {why}"))
         }),
         status: parse_answer(status),
@@ -289,12 +290,17 @@ struct Disk {
 #[derive(Deserialize)]
 struct DiskCounters {
     rd_bytes: u64,
+    #[serde(default)]
+    rd_operations: u64,
 }
 
-/// The sum that Proxmox VE shows as `diskread` (QemuServer.pm: vmstatus).
-fn bytes_read(disks: &[Disk]) -> u64 {
-    let counters = disks.iter().map(|disk| disk.stats.rd_bytes);
-    counters.fold(0, u64::saturating_add)
+/// The bytes are the sum that Proxmox VE shows as `diskread` (QemuServer.pm: vmstatus).
+fn disk_reads(disks: &[Disk]) -> DiskReads {
+    let reads = disks.iter().map(|disk| DiskReads {
+        bytes: disk.stats.rd_bytes,
+        requests: disk.stats.rd_operations,
+    });
+    reads.sum()
 }
 
 /// The format of `guest-stats`.

@@ -401,12 +401,17 @@ async fn disk_reads_are_the_sum_of_all_disks_and_their_failure_keeps_the_other_a
             .unwrap()
     };
     // `parent` is the file below the disk, whose counters must not be added.
-    let disk =
-        |bytes: u64| json!({"stats": {"rd_bytes": bytes}, "parent": {"stats": {"rd_bytes": 7}}});
+    let disk = |bytes: u64| json!({"stats": {"rd_bytes": bytes, "rd_operations": 2}, "parent": {"stats": {"rd_bytes": 7}}});
     let answers = ask(json!({"return": [disk(512), disk(4096)]})).await;
     assert_eq!(
         (&answers.disk_reads, answers.failure()),
-        (&Some(Ok(4608)), None)
+        (
+            &Some(Ok(crate::DiskReads {
+                bytes: 4608,
+                requests: 4
+            })),
+            None
+        )
     );
 
     let answers = ask(json!({"error": {"class": "GenericError", "desc": "no disks"}})).await;

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::ResourceState;
 use vm_autoscale_model::present::Tone;
 use vm_autoscale_model::{
-    Amount, ChangeResult, KnownPeak, Method, Moment, Outlook, Reading, Reason, Resource,
+    Amount, ChangeResult, KnownPeak, Method, Moment, Outlook, Reading, Reason, Resource, SmallCache,
 };
 
 /// The fields of a [`ResourceState`] in the state file.
@@ -32,6 +32,8 @@ pub(super) struct ResourceJson {
     outlook: Option<Outlook>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     peaks: Vec<KnownPeak>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    small_cache: Option<SmallCache>,
     outcome: Option<String>,
     outcome_at: Option<Moment>,
     last: Option<ChangeResult>,
@@ -77,6 +79,7 @@ impl From<ResourceState> for ResourceJson {
             acts_when: state.acts_when,
             outlook: state.outlook,
             peaks: state.peaks,
+            small_cache: state.small_cache,
             outcome: state
                 .last
                 .as_ref()
@@ -109,6 +112,7 @@ impl From<ResourceJson> for ResourceState {
             acts_when: json.acts_when,
             outlook: json.outlook,
             peaks: json.peaks,
+            small_cache: json.small_cache,
             last: json.last,
         }
     }

@@ -154,6 +154,8 @@ pub(crate) struct Container {
     quota: ContainerCpuLimit,
     limits: Limits,
     pub(crate) memory: Memory,
+    /// The MiB that the programs have read from the disk, and the number of these reads.
+    disk_reads: (f64, f64),
     cpu_wanted: f64,
     cpu_used: f64,
     cpu_stat: CpuStat,
@@ -208,6 +210,7 @@ impl Container {
             quota: ContainerCpuLimit::default(),
             limits: Limits::default(),
             memory: Memory::default(),
+            disk_reads: (0.0, 0.0),
             cpu_wanted: 0.0,
             cpu_used: 0.0,
             cpu_stat: CpuStat::default(),
@@ -288,6 +291,11 @@ impl Container {
             reread: charged(self.demand.reread_mib(age)),
         };
         self.stalled = self.memory.advance(self.limits, wants, (now, dt));
+        if wants.files > self.memory.cache {
+            let read = self.demand.reads_mib_per_s * (1.0 - self.memory.cache / wants.files) * dt;
+            self.disk_reads.0 += read;
+            self.disk_reads.1 += read * self.demand.reads_per_mib;
+        }
         (self.memory_pressure).advance(self.stalled, self.stalled / 2.0, dt);
         self.cpu_stat
             .advance(cpu_demand, used, self.quota.period, dt);
@@ -348,6 +356,14 @@ impl Container {
             ("memory.pressure", self.memory_pressure.text()),
             ("cpu.pressure", self.cpu_pressure.text()),
             ("cpu.stat", self.cpu_stat.text()),
+            (
+                "io.stat",
+                format!(
+                    "252:7 rbytes={} wbytes=0 rios={} wios=0 dbytes=0 dios=0\n",
+                    bytes(self.disk_reads.0),
+                    self.disk_reads.1 as u64
+                ),
+            ),
         ] {
             layout.update_at(group.join(name), text)?;
         }

@@ -27,8 +27,6 @@ const AFTER_OOM: f64 = 0.3;
 const CACHE_BYTES_MIB: f64 = 128.0;
 /// The cache that the balloon takes for each allocation that stalls, in MiB. One recorded step caused 47 stalls.
 const MIB_PER_STALL: f64 = 16.0;
-/// The number of disk reads for one MiB of a file.
-const READS_PER_MIB: f64 = 16.0;
 
 /// The state of a guest's kernel. Sizes in MiB.
 #[derive(Debug, Clone, Default)]
@@ -76,6 +74,7 @@ struct Counters {
     oom_kills: u64,
     reclaimed_pages: f64,
     disk_reads_mib: f64,
+    disk_reads: f64,
 }
 
 /// The guest's reaction to the unplug of a device.
@@ -229,7 +228,9 @@ impl Guest {
         self.cache += read;
         if demand.files_mib > self.cache {
             let missed = 1.0 - self.cache / demand.files_mib;
-            self.counters.disk_reads_mib += demand.reads_mib_per_s * missed * dt;
+            let read = demand.reads_mib_per_s * missed * dt;
+            self.counters.disk_reads_mib += read;
+            self.counters.disk_reads += read * demand.reads_per_mib;
         }
         self.count(evicted, (self.anonymous - before).max(0.0), left, dt);
         self.peak = self.peak.max(self.memory(machine).resident);
@@ -421,7 +422,7 @@ impl Guest {
             caches,
             swap_in: linux.swap_in + self.bytes_read(),
             swap_out: linux.swap_out,
-            major_faults: linux.major_faults + (counters.disk_reads_mib * READS_PER_MIB) as u64,
+            major_faults: linux.major_faults + self.reads(),
             minor_faults: linux.minor_faults,
             ..GuestStatistics::empty(0)
         }
@@ -430,6 +431,11 @@ impl Guest {
     /// The bytes that the programs have read from the disk.
     pub(crate) fn bytes_read(&self) -> u64 {
         bytes(self.counters.disk_reads_mib)
+    }
+
+    /// The number of their reads.
+    pub(crate) fn reads(&self) -> u64 {
+        self.counters.disk_reads as u64
     }
 
     /// The number of major faults.

@@ -23,6 +23,8 @@ pub(crate) struct Demand {
     pub(crate) files_mib: f64,
     /// See [`Load::reads_mib_per_s`].
     pub(crate) reads_mib_per_s: f64,
+    /// The number of disk reads for one MiB.
+    pub(crate) reads_per_mib: f64,
 }
 
 impl Demand {
@@ -38,6 +40,7 @@ impl Demand {
             emulator_cpu: load.emulator_cpu.max(0.0),
             files_mib: load.files_mib.max(0.0),
             reads_mib_per_s: load.reads_mib_per_s.max(0.0),
+            reads_per_mib: 1024.0 / load.read_kib.max(4.0),
         })
     }
 

@@ -139,6 +139,13 @@ pub enum What {
     CachesFill {
         lasts: u32,
     },
+    /// For `lasts` seconds, a VM reads `mib` of files again and again. A database reads small pages, and a backup reads a stream.
+    Reads {
+        vm: u32,
+        mib: i64,
+        is_stream: bool,
+        lasts: u32,
+    },
     /// The guest wants twice its configured cores.
     Busy {
         vm: u32,
@@ -375,6 +382,7 @@ impl What {
     pub fn guest(self) -> Option<u32> {
         match self {
             Self::Rise { vm, .. }
+            | Self::Reads { vm, .. }
             | Self::Busy { vm, .. }
             | Self::Start { vm }
             | Self::PowerCycle { vm }
@@ -405,6 +413,7 @@ impl Event {
                     mib, speed, lasts, ..
                 } => (mib / speed) as u32 + lasts,
                 What::Busy { lasts, .. }
+                | What::Reads { lasts, .. }
                 | What::Trouble { lasts, .. }
                 | What::CachesFill { lasts } => lasts,
                 _ => 0,

@@ -12,7 +12,7 @@ pub const ATTEMPTS: u32 = 5;
 /// The second from which the guest has been prepared, restarted and at rest.
 const RISES_AT: u32 = 600;
 
-/// A guest with a full page cache on an empty node, whose need rises from 40 to 175 % of its configured size.
+/// A guest with a full page cache on an empty node, whose need rises to 175 % of its configured size.
 #[derive(Debug, Clone, Copy)]
 pub struct Trial {
     pub system: System,
@@ -21,6 +21,8 @@ pub struct Trial {
     pub balloon: BalloonSpeed,
     /// Whether the guest has the lock of a backup.
     pub is_locked: bool,
+    /// The need before the rise, in percent of the configured size.
+    pub full: i64,
     /// In MiB a second.
     pub speed: i64,
 }
@@ -56,7 +58,7 @@ impl Trial {
             files: self.memory * 2,
             begins: Begins::Running,
         };
-        guest.base = self.memory * 40 / 100 - guest.need_at_rest();
+        guest.base = self.memory * self.full / 100 - guest.need_at_rest();
         let command = Command::Prepare {
             deflate_on_oom: false,
         };
@@ -80,7 +82,7 @@ impl Trial {
             rises_at,
             What::Rise {
                 vm,
-                mib: self.memory * 135 / 100,
+                mib: self.memory * (175 - self.full) / 100,
                 speed: self.speed,
                 lasts: 600,
             },

@@ -77,6 +77,7 @@ fn observation<'a>(
         max: Size(16.0),
         grain: Size(1.0),
         step_down: Size(1.0),
+        has_lead: false,
         settings,
     }
 }

@@ -51,6 +51,7 @@ impl Guest {
             short_s: self.short_s,
             counters: Counters {
                 disk_reads_mib: self.counters.disk_reads_mib,
+                disk_reads: self.counters.disk_reads,
                 ..Counters::default()
             },
             ..Self::default()

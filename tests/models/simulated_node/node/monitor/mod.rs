@@ -73,7 +73,7 @@ pub(crate) fn execute(vm: &mut Vm, command: &str, arguments: &Value, now: f64) -
         "query-memory-devices" => Ok(query_memory_devices(&vm.machine)),
         "query-memory-size-summary" => Ok(query_memory_size_summary(&vm.machine)),
         "query-balloon" => query_balloon(&vm.machine),
-        "query-blockstats" => Ok(query_blockstats(vm.guest.bytes_read())),
+        "query-blockstats" => Ok(query_blockstats(vm.guest.bytes_read(), vm.guest.reads())),
         "query-proxmox-support" => Ok(query_proxmox_support()),
         "balloon" => set_balloon(&mut vm.machine, arguments),
         "object-add" => object_add(&mut vm.machine, arguments),

@@ -129,10 +129,12 @@ pub(crate) fn query_balloon(machine: &Machine) -> Reply {
 }
 
 /// The counters of the disks. As in the recordings, a guest that has read nothing has no disk.
-pub(crate) fn query_blockstats(bytes_read: u64) -> Value {
+pub(crate) fn query_blockstats(bytes_read: u64, reads: u64) -> Value {
     match bytes_read {
         0 => json!([]),
-        _ => json!([{"device": "drive-scsi0", "stats": {"rd_bytes": bytes_read, "wr_bytes": 0}}]),
+        _ => {
+            json!([{"device": "drive-scsi0", "stats": {"rd_bytes": bytes_read, "rd_operations": reads, "wr_bytes": 0}}])
+        }
     }
 }
 

@@ -20,9 +20,11 @@ pub struct Load {
     pub shmem_mib: Curve,
     /// The size of the files that are read again and again, in MiB. The page cache grows to this size if memory is free.
     pub files_mib: f64,
-    /// The rate at which the programs of a VM read these files, in MiB per second. The fraction that is not in the page cache
+    /// The rate at which the programs read these files, in MiB per second. The fraction that is not in the page cache
     /// comes from the disk.
     pub reads_mib_per_s: f64,
+    /// The mean size of one read from the disk, in KiB. A database reads pages; the kernel reads a stream ahead in 128 KiB or more.
+    pub read_kib: f64,
     /// The total of the other files that a container has read once, in MiB, as `tar` does. Each rise of the curve is a read.
     /// These files stay in the page cache until something else needs the memory.
     pub read_once_mib: Curve,
@@ -40,6 +42,7 @@ impl Default for Load {
             shmem_mib: Curve::Constant(0.0),
             files_mib: 128.0,
             reads_mib_per_s: 0.0,
+            read_kib: 64.0,
             read_once_mib: Curve::Constant(0.0),
             reread_mib: Curve::Constant(0.0),
         }

@@ -61,6 +61,8 @@ struct Task {
     /// The lower target that the balloon has got since the task began.
     lowered: Option<Mib>,
     is_lasting: bool,
+    /// Whether the balloon of a boot was above the target of this scale-up.
+    is_above_target: bool,
 }
 
 #[derive(Debug, Default)]
@@ -106,7 +108,9 @@ impl Runner for Executor {
         {
             task.lowered = (!change.grows()).then_some(live.size);
         }
-        self.push(change, Purpose::Live, Phase::SetsLive).is_lasting = live.is_lasting;
+        let task = self.push(change, Purpose::Live, Phase::SetsLive);
+        task.is_lasting = live.is_lasting;
+        task.is_above_target = live.moving_at.is_some_and(|size| size > live.size);
     }
 }
 
@@ -120,6 +124,7 @@ impl Executor {
             until: self.now,
             lowered: None,
             is_lasting: false,
+            is_above_target: false,
         })
     }
 
@@ -287,6 +292,9 @@ impl Executor {
             Phase::SetsLive => {
                 if task.is_lasting {
                     authorize(&world.files, &node(), change.vm, moment(now)).ok();
+                }
+                if task.is_above_target {
+                    lower(world, change.vm, change.to.value() as i64);
                 }
                 let set = if change.grows() { raise } else { lower };
                 set(world, change.vm, change.to.value() as i64);

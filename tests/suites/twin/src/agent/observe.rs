@@ -31,6 +31,9 @@ const READ_EVERY: u32 = 5;
 /// The seconds for which the largest reading of a VM's memory counts as its peak.
 const PEAK_LASTS: u32 = 600;
 
+/// The seconds for which a page cache must be full before its misses are known.
+const MISSES_SHOW: u32 = 30;
+
 /// The change of the node's available memory after which all control groups are read at once.
 const MOVED: i64 = 256;
 
@@ -47,6 +50,8 @@ struct Watch {
     need: Option<Reading<MemoryNeed>>,
     resident: Option<(u32, i64)>,
     peak: (u32, i64),
+    /// The second since which the guest reads with a full page cache, and its size then.
+    full_since: Option<(u32, i64)>,
     /// The view without readings, for this file and for a guest with or without statistics. It is slow to make.
     outline: Option<(String, bool, VmView)>,
 }
@@ -312,6 +317,16 @@ impl Watch {
         (memory.touched, memory.peak) = (memory.resident.clone(), Some(mib(self.peak.1)));
         memory.offline = self.tracker.offline(memory_size(qemu));
         memory.killed = self.tracker.kills();
+        let is_full = statistics.is_some_and(|it| it.available - it.cache < 128);
+        let reads = qemu.programs.disk_reads(qemu.cache).filter(|_| is_full);
+        self.full_since
+            .take_if(|(_, size)| reads.is_none() || actual > *size);
+        if let Some((read, is_stream)) = reads
+            && now - self.full_since.get_or_insert((now, actual)).0 >= MISSES_SHOW
+        {
+            memory.cache_misses = Some(mib(read));
+            memory.has_small_reads = !is_stream;
+        }
         let known = self.need.clone().filter(|need| need.value().is_some());
         let is_known = known.is_some();
         memory.need = match known {

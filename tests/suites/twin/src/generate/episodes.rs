@@ -95,7 +95,7 @@ impl Draw {
     }
 
     /// Two or more guests rise, up to `apart` seconds after each other.
-    fn peak(&mut self, mut at: u32, apart: u32) {
+    pub(super) fn peak(&mut self, mut at: u32, apart: u32) {
         let mut guests = self.guests_where(|_| true);
         if !self.day.sizes_fit {
             guests.truncate(self.rng.usize(2..=guests.len()));

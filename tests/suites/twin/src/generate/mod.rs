@@ -74,6 +74,29 @@ pub fn with_opt_outs(day: &Day) -> Day {
     draw.day
 }
 
+/// `day` in which the VMs that may grow run a database or a backup for hours. Some databases fit into the maximum, and some do not.
+pub fn with_databases(day: &Day) -> Day {
+    let mut draw = Draw {
+        rng: Rng::with_seed(day.seed),
+        day: day.clone(),
+    };
+    for guest in draw.guests_where(|guest| guest.may_grow() && !guest.is_container()) {
+        let what = What::Reads {
+            vm: guest.id,
+            mib: guest.memory * draw.pick(&[100, 125, 150, 400]) / 100,
+            is_stream: draw.chance(25),
+            lasts: draw.rng.u32(1800..3 * 3600),
+        };
+        let at = draw.time();
+        draw.add(at, what);
+        // A neighbour comes to need the memory.
+        let at = at + draw.rng.u32(600..1800);
+        draw.peak(at, 120);
+    }
+    draw.day.events.sort_by_key(|event| event.at);
+    draw.day
+}
+
 /// `day` with the balloons of KVM.
 pub fn on_kvm(day: &Day) -> Day {
     Day {

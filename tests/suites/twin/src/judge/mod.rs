@@ -17,7 +17,7 @@ mod restored;
 
 use std::collections::BTreeMap;
 
-use vm_autoscale_model::{ChangeResult, Resource};
+use vm_autoscale_model::{ChangeResult, Reason, Resource};
 
 use crate::day::{Command, Day, END, Event, OWN_USE, QEMU, Trouble, What};
 use crate::generate::RESERVE;
@@ -326,6 +326,18 @@ impl Judge {
         }
     }
 
+    /// Judges a scale-up for a page cache, which only a database may get above its configured size.
+    fn check_cache_growth(&mut self, world: &World<'_>, done: &ChangeResult) {
+        let (change, vm) = (&done.change, world.vm(done.change.vm.get()));
+        let size = world.largest_size(vm);
+        let is_database = |event: &Event| matches!(event.what, What::Reads { vm: id, is_stream: false, .. } if id == vm.guest.id);
+        let is_above = change.to.value() > (size + restored::overhead_of_ceiling(size) + 64) as f64;
+        if is_above && !world.past().any(is_database) {
+            let what = format!("guest {}: {change}: {}", vm.guest.id, change.reason);
+            self.fail(world, Kind::GrowsForStream, what);
+        }
+    }
+
     /// Judges a change of the agent.
     pub(crate) fn record_change(&mut self, world: &World<'_>, done: &ChangeResult) {
         let (change, now) = (&done.change, world.now);
@@ -352,6 +364,10 @@ impl Judge {
                 change.reason
             );
             self.fail(world, kind, what);
+        } else if change.to.value() > size
+            && matches!(change.reason.cause(), Reason::CacheTooSmall { .. })
+        {
+            self.check_cache_growth(world, done);
         } else if change.to.value() > size && !world.past().any(is_rise) {
             let what = format!("guest {id}: {change}: {}", change.reason);
             self.fail(world, Kind::GrowsWithoutNeed, what);

@@ -31,6 +31,11 @@ impl World<'_> {
                     programs.rise = Some(event);
                 }
             }
+            What::Reads { vm, .. } => {
+                if let Some(programs) = self.programs_that_are_up(vm) {
+                    programs.reads = Some(event);
+                }
+            }
             What::Busy { vm, .. } => {
                 if let Some(programs) = self.programs_that_are_up(vm) {
                     programs.busy_until = event.end();

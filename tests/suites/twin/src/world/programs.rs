@@ -4,6 +4,8 @@ use crate::day::{Event, Guest, What};
 
 /// The speed at which the programs allocate their memory after a boot, in MiB a second.
 const PROGRAMS_START: i64 = 100;
+/// The speed of the disk for a [`What::Reads`], in MiB a second.
+const DISK: i64 = 60;
 
 /// The victim of an OOM killer in a guest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,6 +24,8 @@ pub(crate) struct Programs {
     /// The memory that the program of the rise has got.
     risen: i64,
     pub(crate) busy_until: u32,
+    /// The [`What::Reads`] that lasts.
+    pub(crate) reads: Option<Event>,
 }
 
 impl Programs {
@@ -52,6 +56,16 @@ impl Programs {
         self.base + self.risen
     }
 
+    /// The MiB that a [`What::Reads`] gets from the disk each second beside this page `cache`, and whether it is a stream. A database
+    /// waits for its disk, so it reads at full speed until nine tenths of its data fit.
+    pub(crate) fn disk_reads(&self, cache: i64) -> Option<(i64, bool)> {
+        let What::Reads { mib, is_stream, .. } = self.reads?.what else {
+            return None;
+        };
+        let missing = (mib - cache).max(0);
+        Some((DISK.min((DISK * 10 * missing + mib - 1) / mib), is_stream))
+    }
+
     /// The memory of the largest process.
     pub(super) fn largest(&self) -> i64 {
         self.base.max(self.risen)
@@ -60,6 +74,7 @@ impl Programs {
     /// Lets the programs allocate what they want in the second `now`.
     pub(super) fn step(&mut self, guest: &Guest, now: u32) {
         self.base = (self.base + PROGRAMS_START).min(guest.base);
+        self.reads.take_if(|reads| now >= reads.end());
         self.rise.take_if(|rise| now >= rise.end());
         self.risen = match self.rise {
             Some(Event {

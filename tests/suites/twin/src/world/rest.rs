@@ -46,12 +46,14 @@ impl Vm<'_> {
             _ => None,
         };
         let rise_ends = programs.and_then(|programs| Some(programs.rise?.end()));
+        let reads_end = programs.and_then(|programs| Some(programs.reads?.end()));
         let busy_until = programs.map(|programs| programs.busy_until);
         [
             self.starts_at,
             self.stops_at,
             leaves_at,
             rise_ends,
+            reads_end,
             busy_until,
         ]
         .into_iter()

@@ -1,0 +1,87 @@
+//! The rule for a rising need of memory. It applies with every policy.
+//!
+//! 1. A rising guest gets its need, its margin, and the few seconds of its rise that the agent needs to react: its lead.
+//! 2. What it has not used goes back within minutes, unless the guest keeps asking for it.
+//! 3. Once the rise has paused, the unused lead is a [surplus](super::surplus), which any guest in need gets.
+//!
+//! A longer lead would save rises that outrun the balloon. But every program start looks like the beginning of such a rise, and would
+//! take many gibibytes from the node.
+
+use vm_autoscale_model::{Reason, Size, VmView};
+
+use super::Evaluation;
+use super::answer::PolicyAnswer;
+use super::live::memory_method;
+use super::methods::UsableMethod;
+use crate::gates::margin;
+use crate::learned::ResourceLearned;
+use crate::tuning::{FASTEST_RISE, LEAD, LEAD_STEP, RECURS_WITHIN};
+use crate::usage::Usage;
+
+/// The size with which `vm` stays ahead of its need; zero if the target of its balloon is enough.
+pub(super) fn size_with_lead(
+    vm: &VmView,
+    usage: &Usage,
+    method: &UsableMethod,
+    state: &ResourceLearned,
+) -> Size {
+    let needed = Size::from(usage.least) + state.rise.lead();
+    // The balloon of a boot closes in on the need, just as a rising need closes in on a balloon.
+    let closes_in = state.rise.lead() >= method.grain() || method.to_target < Size::ZERO;
+    if !closes_in || needed <= method.target() || method.method != memory_method(vm) {
+        return Size::ZERO;
+    }
+    let step = state.rise.speed().min(FASTEST_RISE) * LEAD_STEP.as_secs_f64();
+    needed + step.max(margin(vm, usage.least).into())
+}
+
+impl Evaluation<'_> {
+    /// Adds the `usage` of this tick to the lead of `vm`, and forgets a lead that has gone back and was not wanted again.
+    pub(super) fn record_lead(
+        &self,
+        vm: &VmView,
+        method: &UsableMethod,
+        usage: &Usage,
+        state: &mut ResourceLearned,
+    ) {
+        let Some(mut lead) = state.lead.take() else {
+            return;
+        };
+        lead.peak = lead.peak.max(usage.need());
+        // A time in the future comes from a clock that was set back.
+        lead.asked = lead.asked.min(self.now);
+        let without = self.size_without_surplus(vm, method, lead.from, lead.peak);
+        if self.now.since(lead.asked) >= RECURS_WITHIN && !method.shrinks_to(without) {
+            return;
+        }
+        let ahead = state.rise.lead();
+        if ahead >= method.grain() && Size::from(usage.least) + ahead > without {
+            lead.record_request(self.now);
+        }
+        state.lead = Some(lead);
+    }
+
+    /// Takes the unused lead back when that is due, and offers it to other guests once the rise has paused.
+    pub(super) fn return_lead(
+        &self,
+        vm: &VmView,
+        method: &UsableMethod,
+        state: &ResourceLearned,
+        answer: &mut PolicyAnswer,
+    ) {
+        let Some(lead) = state.lead else {
+            return;
+        };
+        let without = self.size_without_surplus(vm, method, lead.from, lead.peak);
+        if self.now.since(lead.asked) >= LEAD && answer.is_unasked(method) {
+            answer.without_lead = without;
+        }
+        self.return_surplus(
+            method,
+            without,
+            lead.ends(),
+            Reason::UnusedAfterRise,
+            answer,
+        );
+    }
+}
