@@ -9,12 +9,16 @@
 //! Guests can take some uncounted memory at any time: an unmanaged VM the rest of its size, and Windows its whole balloon
 //! at the next boot. The agent reclaims nothing to cover that memory, but does not offer it for starts or permanent sizes
 //! either. The same holds for the ceiling of a VM with `deflate-on-oom`, which no other guest gets for its growth.
+//!
+//! [`terms`] computes each term of the account.
+
+mod terms;
 
 use std::collections::BTreeMap;
 
 use vm_autoscale_model::{
-    AutoBallooned, HostLimits, MakeRoomRequest, MemoryAccount, MemoryDemand, Method, Mib, Missing,
-    Moment, Reading, ReclaimCause, Resource, Size, Snapshot, VmId, VmView,
+    HostLimits, MemoryAccount, MemoryDemand, Method, Mib, Missing, Moment, Reading, ReclaimCause,
+    Resource, Size, Snapshot, VmId, VmView,
 };
 
 use crate::guest::NodePressure;
@@ -22,7 +26,8 @@ use crate::learned::{BalloonState, Learned};
 use crate::readings::{
     is_starting, pending_growth, pending_release, remaining_changes, running, unselected,
 };
-use crate::tuning::{BUFFER, BUFFER_RANGE, CLEARLY_AVAILABLE, FREED_DURING_START, SLACK};
+use crate::tuning::{FREED_DURING_START, SLACK};
+use terms::Terms;
 
 /// The memory of the node in this tick. Free amounts are above the reserve, and negative below it.
 #[derive(Debug, Clone, PartialEq)]
@@ -182,147 +187,42 @@ impl NodeMemory {
         learned: &mut Learned,
         now: Moment,
     ) -> Result<Self, Missing> {
-        let (host, demand) = (&snapshot.host, &snapshot.host.demand);
-        let (reported, read) = match &host.memory_available {
+        let (reported, read) = match &snapshot.host.memory_available {
             Reading::Known { value, at, .. } => (Size::from(*value), *at),
             Reading::Unknown(why) => return Err(Missing::NodeMemory(why.clone())),
         };
-        let (total, reserve) = (
-            Size::from(host.memory_total),
-            limits.reserve(host.memory_total).into(),
-        );
-        let (managed, others) = (Managed::of(snapshot, learned, now), unselected(host));
-        let of_others = Size::from(others.as_ref().map_or(Mib::ZERO, |others| others.untouched));
-        let mut sizes = managed.sizes;
-        sizes.extend(&demand.sizes);
-        let capacity = reported - reserve - managed.untouched - of_others
-            + sizes.values().copied().sum::<Mib>().into();
-
-        let requested = requested(snapshot);
-        let mut counted = managed.untouched + requested + demand.starting.into();
-        let mut below_configured = managed.below_configured;
-        for (vm, committed) in &demand.committed {
-            if let Some(size) = sizes.get_mut(vm).filter(|size| **size < *committed) {
-                let more =
-                    Size::from(committed.saturating_sub(std::mem::replace(size, *committed)));
-                (counted, below_configured) = (counted + more, below_configured - more);
-            }
-        }
-        // Commands see Windows at its configured size, so its own release needs no further memory.
-        let mut windows = Size::ZERO;
-        for vm in running(snapshot).filter(|vm| vm.memory.balloon.is_filled_at_boot) {
-            if let Some(size) = sizes.get_mut(&vm.id) {
-                let more = vm.configured_options.most_memory().saturating_sub(*size);
-                (*size, windows) = (*size + more, windows + more.into());
-            }
-        }
-        let of_others = (of_others - demand.starting.into()).max(Size::ZERO);
-        let starting = managed.starting + requested + demand.starting.into();
-        // A VM that was just released is about to touch the memory that it has got back, so nobody else gets that.
-        let of_released = if learned.follows_command(!demand.committed.is_empty(), now) {
-            of_others
-        } else {
-            Size::ZERO
-        };
-        let (counted, of_others) = (counted + of_released, of_others - of_released);
-
-        let most = limits.max_memory.share_of(total).min(total - reserve);
-        let most_committed = (limits.memory_overcommit).map_or(Size::INFINITE, |r| r.times(most));
-        let overcommit = (most_committed - most).max(Size::ZERO);
-        let used = total - reported;
+        let terms = Terms::new(snapshot, limits, reported, learned, now);
+        let used = terms.used();
         learned.node_usage.record(used, read);
 
-        // The node and its guests are not read at the same instant, so memory that a VM is touching can count twice. A loss
-        // of the memory for managed VMs therefore causes a shrink only when the next tick confirms it.
-        let unconfirmed = learned.fall_of_memory(reported + managed.occupied, now);
-        let tolerated = managed.unmeasured
-            + of_released
-            + unconfirmed
-            + overcommit.min(managed.above_configured);
-        let is_strained = demand.is_strained && reported < total * CLEARLY_AVAILABLE;
-        let free = reported - reserve - counted;
-
-        // pvestatd counts the ARC as used, and shrinks its VMs while the node is above its target.
-        let usual_buffer = (total * BUFFER).clamp(BUFFER_RANGE.0.into(), BUFFER_RANGE.1.into());
-        let arc = Size::from(demand.arc);
-        let ballooned = demand.auto_ballooned.filter(|others| others.vms > 0);
-        let above_target = |others: AutoBallooned| used + arc - others.target.share_of(total);
-        let for_pvestatd = ballooned.map_or(Size::ZERO, |others| {
-            reported - reserve + above_target(others)
-        });
-        let for_arc = arc.min(usual_buffer);
-
-        let full_buffer = usual_buffer + for_arc;
-        let lacks = below_configured + managed.overshoot - free - tolerated - managed.being_freed;
-        // One long shrink is too slow for starting VMs, so more balloons must move at once.
-        let in_time = reported - reserve + managed.being_freed - managed.freed_late;
-        let too_late = (starting - requested - in_time).clamp(Size::ZERO, managed.freed_late);
-        let (buffer, rounding) = match lacks - usual_buffer * SLACK {
-            // If the node is swapping, the memory that it reports as free cannot be relied on.
-            _ if is_strained => (
-                usual_buffer + (free + tolerated).max(Size::ZERO),
-                Size::ZERO,
-            ),
-            more if more > Size::ZERO => (
-                more.min(full_buffer.max(managed.overshoot)) + too_late,
-                Size::ZERO,
-            ),
-            _ if requested > Size::ZERO => (Size::ZERO, Size::ZERO),
-            _ => (Size::ZERO, lacks.max(Size::ZERO)),
-        };
-        let is_low = free < usual_buffer;
-        let cause = if is_strained {
-            ReclaimCause::Swapping
-        } else if is_low && starting > Size::ZERO {
-            ReclaimCause::Start
-        } else if !is_low && for_pvestatd > for_arc {
-            ReclaimCause::AutoBallooning
-        } else if !is_low && for_arc > Size::ZERO {
-            ReclaimCause::Arc
-        } else {
-            ReclaimCause::Buffer
-        };
-
-        let peaks = peaks(snapshot);
-        let stopped = demand
-            .starts
-            .iter()
-            .filter(|(vm, _)| !peaks.contains_key(vm));
-        let stopped = stopped.map(|(vm, start)| (*vm, start.size)).collect();
-
         Ok(Self {
-            total,
-            capacity,
-            configured: managed.configured + demand.sizes.values().copied().sum::<Mib>().into(),
-            available: reported - reserve - managed.growing,
-            free,
-            tolerated,
-            rounding,
-            of_others,
-            of_windows: windows,
-            under_limits: (most - used - managed.growing)
-                .min(most_committed - used - counted - of_others - managed.below_file),
-            overcommit: overcommit.min(counted + of_others - starting),
-            untouched: counted + of_others,
-            requested,
-            starting,
-            peaks,
-            stopped,
-            expected_rise: learned
-                .node_usage
-                .ahead()
-                .max((starting - requested).min(FREED_DURING_START)),
-            just_stopped: learned.stops.record(&sizes, now),
-            sizes,
-            shrinking: managed.shrinking,
-            unknown: others.err(),
-            being_freed: managed.being_freed,
-            buffer,
-            usual_buffer,
-            set_aside: (usual_buffer + for_arc).max(for_pvestatd).max(buffer) - buffer,
-            pvestatd_share: ballooned
-                .map(|others| pvestatd_share(snapshot, others, above_target(others))),
-            cause,
+            total: terms.total,
+            capacity: terms.capacity(),
+            configured: terms.configured(),
+            available: terms.above_reserve - terms.managed.growing,
+            free: terms.free(),
+            tolerated: terms.tolerated(),
+            rounding: terms.rounding(),
+            of_others: terms.of_others(),
+            of_windows: terms.of_windows,
+            under_limits: terms.under_limits(),
+            overcommit: terms.overcommit(),
+            untouched: terms.untouched(),
+            requested: terms.requested,
+            starting: terms.starting(),
+            peaks: peaks(snapshot),
+            stopped: stopped(snapshot),
+            expected_rise: learned.node_usage.ahead().max(terms.rise_of_starts()),
+            just_stopped: learned.stops.record(&terms.sizes, now),
+            unknown: unselected(&snapshot.host).err(),
+            being_freed: terms.managed.being_freed,
+            buffer: terms.buffer(),
+            usual_buffer: terms.usual_buffer(),
+            set_aside: terms.set_aside(),
+            pvestatd_share: terms.pvestatd_share(),
+            cause: terms.cause(),
+            sizes: terms.sizes,
+            shrinking: terms.managed.shrinking,
         })
     }
 
@@ -425,29 +325,12 @@ fn peaks(snapshot: &Snapshot) -> BTreeMap<VmId, Mib> {
     peaks
 }
 
-/// The memory that `make-room` holds for guests that are not running yet.
-fn requested(snapshot: &Snapshot) -> Size {
-    let demand = &snapshot.host.demand;
-    let runs = |id| demand.running.contains(&id) || running(snapshot).any(|vm| vm.id == id);
-    let is_open = |request: &&MakeRoomRequest| !request.vm.is_some_and(runs);
-    let open = demand.requests.iter().filter(is_open);
-    open.map(|request| Size::from(request.memory)).sum()
-}
-
-/// See [`NodePressure::pvestatd_share`]. The node uses `above_target` more than pvestatd aims at. All VMs count with equal
-/// `shares` (AutoBalloon.pm: compute_alg1).
-fn pvestatd_share(snapshot: &Snapshot, others: AutoBallooned, above_target: Size) -> Size {
-    let (mut vms, mut shared) = (others.vms, Size::from(others.above_minimum) - above_target);
-    for vm in running(snapshot) {
-        if let Some((least, resident)) = vm
-            .configured_options
-            .auto_ballooning()
-            .minimum()
-            .zip(vm.memory.resident.get())
-        {
-            vms += 1;
-            shared += Size::from(resident) - least.into();
-        }
-    }
-    (shared / f64::from(vms.max(1))).max(Size::ZERO)
+/// See [`MemoryAccount::stopped`].
+fn stopped(snapshot: &Snapshot) -> BTreeMap<VmId, Mib> {
+    let peaks = peaks(snapshot);
+    let starts = snapshot.host.demand.starts.iter();
+    starts
+        .filter(|(vm, _)| !peaks.contains_key(vm))
+        .map(|(vm, start)| (*vm, start.size))
+        .collect()
 }
