@@ -10,7 +10,23 @@ permissions:
 concurrency:
   group: release
 jobs:
-  package:
+  version:
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v4
+      - name: Cargo.toml, debian/changelog, CHANGELOG.md and the tag agree
+        run: .ci/version "$GITHUB_REF_NAME"
+      - name: the goals on public traces are not checked here
+        run: |
+          echo "::warning::The runners lack the public traces. Only '.ci/run full' before the tag checks their goals (RELEASING.md)."
+
+  # The parts of `.ci/run full`, except `traces`. The longest is the gate, with an hour on two cores.
+  checks:
+    needs: version
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [gate, servers, kills, guests, package, fuzz]
     runs-on: ubuntu-latest
     container:
       image: rust:1-bookworm
@@ -19,16 +35,28 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD"
-      - name: Cargo.toml, debian/changelog, CHANGELOG.md and the tag agree
-        run: .ci/version "$GITHUB_REF_NAME"
-      - name: all checks, which also build the package
-        # The container's disk is an overlay, which cannot be the upper layer of the tests' roots.
-        run: TMPDIR=$RUNNER_TEMP ROOTS=$PWD/target/debian-roots .ci/run full
+      # The container's disk is an overlay, which cannot be the upper layer of the tests' roots.
+      - run: TMPDIR=$RUNNER_TEMP ROOTS=$PWD/target/debian-roots .ci/run ${{ matrix.part }}
       - uses: actions/upload-artifact@v4
+        if: matrix.part == 'package'
         with:
           name: deb
           path: target/package-tests/vm-autoscale_*_amd64.deb
           if-no-files-found: error
+
+  # The 1,000 days take more than an hour of CPU time.
+  twin:
+    needs: version
+    strategy:
+      fail-fast: false
+      matrix:
+        seed: [100001, 100251, 100501, 100751]
+    runs-on: ubuntu-latest
+    container: rust:1-bookworm
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - run: TWIN_SEED=${{ matrix.seed }} TWIN_DAYS=250 .ci/run twin
 
   manual:
     runs-on: ubuntu-latest
@@ -45,7 +73,7 @@ jobs:
 
   # A job of its own: the environment of the page refuses tags until it has a rule for them.
   release:
-    needs: [package, manual]
+    needs: [checks, twin, manual]
     runs-on: ubuntu-latest
     permissions:
       contents: write
