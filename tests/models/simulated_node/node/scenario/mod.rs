@@ -57,7 +57,8 @@ pub struct NodeSpec {
     pub arc: Option<Arc>,
     /// The name of the cluster; `None` means a standalone node.
     pub cluster: Option<String>,
-    /// The first three numbers of the addresses of the cluster's nodes.
+    /// The first three numbers of the addresses of the cluster's nodes. An agent with TLS connects to these, so the default stays on
+    /// this machine.
     pub subnet: String,
     /// A directory through which the running nodes of a cluster exchange their lines of `.rrd`.
     pub broadcasts: Option<PathBuf>,
@@ -116,7 +117,7 @@ impl Default for NodeSpec {
             base_memory_mib: 2048,
             arc: None,
             cluster: None,
-            subnet: "10.0.0".to_owned(),
+            subnet: "127.0.0".to_owned(),
             broadcasts: None,
             update_ms: 100,
             shares_etc_pve: false,
