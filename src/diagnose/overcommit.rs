@@ -4,10 +4,10 @@
 use vm_autoscale_decide::{ENOUGH_SWAP, safe_overcommit};
 use vm_autoscale_host::file::read_text;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_host::{MAX_PTES_NONE, NodeMemory};
+use vm_autoscale_host::{MAX_PTES_NONE, NodeMemory, SHRINK_UNDERUSED};
 use vm_autoscale_model::failover::FailoverAnswer;
-use vm_autoscale_model::{Finding, Mib, Protection, Subject};
-use vm_autoscale_record::State;
+use vm_autoscale_model::{Finding, GuestKind, Method, Mib, Protection, Resource, Subject};
+use vm_autoscale_record::{State, VmState};
 
 /// The warning with its remedies, from the `state` of the agent.
 pub(super) fn beyond_safe_limit(state: &State) -> Option<Finding> {
@@ -42,24 +42,46 @@ pub(super) fn beyond_safe_limit(state: &State) -> Option<Finding> {
     Some(Finding::new(Subject::Node, text))
 }
 
-/// The warning for a node that relies on reclaiming: it is overcommitted, or a failover needs ballooning.
-pub(super) fn refilled_huge_pages(state: &State) -> Option<Finding> {
+/// The warning for a node that relies on ballooning: it is overcommitted, a failover needs ballooning, or a VM gives memory back.
+pub(super) fn refilled_huge_pages(layout: &Layout, state: &State) -> Option<Finding> {
     let figure = state
         .host
         .capacity?
         .overcommit
         .filter(|it| it.refills_huge_pages)?;
-    let needs_ballooning = state.failover.as_ref().is_some_and(|failover| {
+    let failover_needs_ballooning = state.failover.as_ref().is_some_and(|failover| {
         let mut answers = failover.nodes.iter().map(|loss| loss.ha.answer);
         answers.any(|answer| answer == FailoverAnswer::WithBallooning)
     });
+    let relies_on_ballooning = figure.configured_mib > figure.capacity_mib
+        || failover_needs_ballooning
+        || state.vms.iter().any(gives_memory_back);
+    if !relies_on_ballooning {
+        return None;
+    }
+    let mut files = format!("/sys/{MAX_PTES_NONE}");
+    if layout.sys().join(SHRINK_UNDERUSED).exists() {
+        files += &format!(" /sys/{SHRINK_UNDERUSED}");
+    }
     let text = format!(
         "this node relies on ballooning, but khugepaged refills the huge pages from which a balloon has freed memory. Run \
-         `echo 0 > /sys/{MAX_PTES_NONE}`. To keep that after a reboot, run \
-         `echo 'w /sys/{MAX_PTES_NONE} - - - - 0' > /etc/tmpfiles.d/khugepaged.conf`"
+         `printf 'w %s - - - - 0\\n' {files} > /etc/tmpfiles.d/khugepaged.conf` and then \
+         `systemd-tmpfiles --create khugepaged.conf`. This also lasts after a reboot"
     );
-    (figure.configured_mib > figure.capacity_mib || needs_ballooning)
-        .then(|| Finding::new(Subject::Node, text))
+    Some(Finding::new(Subject::Node, text))
+}
+
+/// Whether the balloon of `vm` frees memory also on a node with free capacity: the VM can grow, or it shrinks always.
+fn gives_memory_back(vm: &VmState) -> bool {
+    let mut memory = vm
+        .ranges
+        .iter()
+        .filter(|range| range.resource == Resource::Memory);
+    vm.kind == GuestKind::Qemu
+        && vm.memory.method != Some(Method::Dimm)
+        && memory.any(|range| {
+            range.most > range.size || (range.shrinks_always && range.least < range.size)
+        })
 }
 
 /// The agent counts the ARC above its minimum as free. By default, OpenZFS 2.2 frees only 10,000 pages of it for each

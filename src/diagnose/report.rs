@@ -81,7 +81,7 @@ impl DoctorReport {
             |state| {
                 [
                     beyond_safe_limit(state),
-                    refilled_huge_pages(state),
+                    refilled_huge_pages(layout, state),
                     slow_zfs_cache(layout, state),
                 ]
             },

@@ -23,7 +23,7 @@ pub use counter_file::CounterFile;
 pub use cpu::{CpuTimes, in_fast_cpus, numbers};
 pub use file::ReadError;
 pub use job::Job;
-pub use memory::{MAX_PTES_NONE, NodeMemory};
+pub use memory::{MAX_PTES_NONE, NodeMemory, SHRINK_UNDERUSED};
 pub use open_reads::{hanging_read, watch_reads};
 pub use pressure::time_stalled;
 pub use replace::{

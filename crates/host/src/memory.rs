@@ -7,6 +7,9 @@ use vm_autoscale_model::Mib;
 
 /// The file under /sys with the number of missing pages that khugepaged may add to make a huge page.
 pub const MAX_PTES_NONE: &str = "kernel/mm/transparent_hugepage/khugepaged/max_ptes_none";
+/// The file under /sys that lets the kernel split each huge page with more zero-filled pages than [`MAX_PTES_NONE`]
+/// (mm/huge_memory.c: thp_underused). With a limit of 0, one such page is enough. Older kernels lack the file.
+pub const SHRINK_UNDERUSED: &str = "kernel/mm/transparent_hugepage/shrink_underused";
 
 /// The node's memory at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,7 +6,8 @@ use crate::support::scenario::MonitorState;
 
 #[test]
 fn doctor_finds_a_prepared_vm_well_and_says_what_each_method_does() {
-    let node = Node::with([Vm::new(101).name("web").cores(8).memory(4096).balloon(2048)]);
+    let vm = Vm::new(101).name("web").cores(8).memory(4096).balloon(2048);
+    let node = Node::shaped(|scenario| scenario.node.max_ptes_none = 0, [vm]);
     node.write_config("profiles:\n  default:\n    memory: {max: 8GiB}\n");
     let silent = node.agent(["doctor"]);
     assert_eq!(silent.code, Some(3), "{silent:?}");
@@ -217,4 +218,31 @@ fn doctor_names_the_settings_of_zfs_and_khugepaged_only_on_a_node_that_needs_the
     crate::support::eventually("the node is overcommitted", || warnings() == [true; 3]);
     node.write(limit, "0\n");
     assert_eq!(warnings(), [false, true, true]);
+}
+
+#[test]
+fn doctor_names_khugepaged_for_a_vm_that_can_grow_or_shrinks_always() {
+    let plain = Vm::new(101).without_hotplug().without("balloon");
+    let prepared = plain.clone().memory(8192).balloon(4096).set("shares", 0);
+    for (vm, memory, is_named) in [
+        (prepared, "{max: 8GiB}", true),
+        (plain.clone(), "{shrink: always}", true),
+        (plain, "{}", false),
+    ] {
+        let node = Node::with([vm]);
+        node.write_config(&format!("profiles: {{default: {{memory: {memory}}}}}\n"));
+        let daemon = node.daemon();
+        daemon.eventually("the VM has its ranges, and the node a limit", |state| {
+            state["vms"][0]["ranges"].is_array() && state["host"]["room"]["overcommit"].is_object()
+        });
+        let names = |setting| node.agent(["doctor"]).stdout.contains(setting);
+        assert_eq!(names("max_ptes_none"), is_named, "{memory}");
+        assert!(!names("shrink_underused"));
+
+        let settings = "sys/kernel/mm/transparent_hugepage";
+        node.write(&format!("{settings}/shrink_underused"), "1\n");
+        assert_eq!(names("shrink_underused"), is_named, "{memory}");
+        node.write(&format!("{settings}/khugepaged/max_ptes_none"), "0\n");
+        crate::support::eventually("the warning ends", || !names("khugepaged"));
+    }
 }
