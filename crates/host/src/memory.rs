@@ -90,8 +90,12 @@ impl NodeMemory {
     }
 
     /// The memory that can be given to guests: available memory, the reclaimable ZFS cache, and discarded parts of huge pages.
+    ///
+    /// With swap space, the kernel swaps out used memory before it asks the shrinker that frees the discarded parts (mm/vmscan.c:
+    /// shrink_node_memcgs). They therefore count only as far as they exceed the swap space in use. Leaving them out altogether
+    /// would hide most of what a balloon frees, and the agent would reclaim three times as much from the guests.
     pub fn free(self) -> Mib {
-        self.available + self.arc_reclaimable + self.discarded
+        self.available + self.arc_reclaimable + self.discarded.saturating_sub(self.swapped)
     }
 
     /// Whether khugepaged makes partly discarded huge pages whole again, which takes back what a balloon has freed (mm/khugepaged.c:
@@ -165,6 +169,19 @@ mod tests {
         assert_eq!(free("AnonPages: 2097152 kB\n"), Mib(22447 + 512));
         assert_eq!(free("AnonPages: 4194304 kB\n"), Mib(22447));
         assert_eq!(free(""), Mib(22447));
+    }
+
+    #[test]
+    fn discarded_parts_of_huge_pages_are_not_free_as_far_as_the_node_has_swapped() {
+        let free = |swapped_mib: u64| {
+            let lists = "Active(anon): 3145728 kB\nAnonPages: 2097152 kB\n";
+            let left = (8192 - swapped_mib) * 1024;
+            let text = format!("{MEMINFO}{lists}SwapTotal: 8388608 kB\nSwapFree: {left} kB\n");
+            NodeMemory::parse(&text, Mib::ZERO).unwrap().free()
+        };
+        assert_eq!(free(0), Mib(22447 + 1024));
+        assert_eq!(free(768), Mib(22447 + 256));
+        assert_eq!(free(4096), Mib(22447));
     }
 
     #[test]
