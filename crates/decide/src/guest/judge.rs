@@ -319,8 +319,7 @@ impl Evaluation<'_> {
         self.check_obstacles(vm, method, false, learned)?;
         let state = learned.state(vm.id, resource);
         // A step from the size of a balloon that is still inflating would raise its target.
-        let sizes = state.balloon.size_and_target(vm, self.now);
-        if method.method.moves_balloon() && sizes.is_some_and(|(size, target)| target < size) {
+        if method.method.moves_balloon() && state.balloon.is_inflating(vm, self.now) {
             return Err(Reason::InProgress);
         }
         let low = state.low;

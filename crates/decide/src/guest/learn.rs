@@ -76,8 +76,24 @@ impl Evaluation<'_> {
         resource: Resource,
         learned: &mut Learned,
     ) -> Result<Findings, Reason> {
-        let mut methods = self.methods(vm, resource, learned)?;
+        if let Some(reason) = gates::unmanageable(vm, resource, self.snapshot) {
+            return Err(reason);
+        }
         learned.track_identity(vm);
+        // The balloon of a rebooting guest is no method until its driver runs, but its state must see that it is empty.
+        let size = if vm.memory.balloon.device && vm.container.is_none() {
+            vm.memory.balloon.actual.get()
+        } else {
+            vm.memory.ceiling.get()
+        };
+        let balloon = &mut learned.state_mut(vm.id, resource).balloon;
+        let mut to_target = Size::ZERO;
+        if let (Resource::Memory, Some(size)) = (resource, size) {
+            balloon.record_size(vm, size, self.now);
+            to_target = balloon.distance_to_target(vm, self.now);
+        }
+        let methods = self.methods(vm, resource, learned)?;
+        let methods = methods.with_moving_balloon(to_target);
         if let Some(uptime) = vm.uptime.get() {
             learned.forget_failures_before(vm.id, self.now - uptime);
         }
@@ -87,9 +103,6 @@ impl Evaluation<'_> {
         let state = learned.state_mut(vm.id, resource);
         if resource == Resource::Cpu {
             state.offline_vcpus.record_reading(vm, self.now);
-        } else if let Some(size) = vm.memory.balloon.actual.get().or(vm.memory.ceiling.get()) {
-            state.balloon.record_size(vm, size, self.now);
-            methods = methods.with_moving_balloon(state.balloon.distance_to_target(vm, self.now));
         }
         let measured = self.record_usage(vm, &methods, state);
         Ok(Findings { methods, measured })
@@ -102,9 +115,6 @@ impl Evaluation<'_> {
         resource: Resource,
         learned: &Learned,
     ) -> Result<Methods, Reason> {
-        if let Some(reason) = gates::unmanageable(vm, resource, self.snapshot) {
-            return Err(reason);
-        }
         let methods = methods::usable(resource, vm, self.vm_settings(), self.now, self.oldest);
         let is_only_limit = matches!(methods, Err(Reason::Unlimited));
         let methods = match self.previous_method(vm, resource, is_only_limit, learned) {

@@ -317,6 +317,15 @@ impl BalloonState {
         }
     }
 
+    /// Whether the balloon of `vm` is on its way to a lower target, also to one that the agent does not know.
+    pub(crate) fn is_inflating(&self, vm: &VmView, now: Moment) -> bool {
+        let fell = self.seen.and_then(|seen| seen.fell);
+        let has_just_fallen = fell.is_some_and(|at| now.since(at) < AT_REST);
+        let sizes = self.size_and_target(vm, now);
+        sizes.is_some_and(|(size, target)| target < size)
+            || has_just_fallen && self.set_by() == SetBy::Unknown
+    }
+
     /// The target of the agent's last scale-up, while the size is still on its way there.
     pub(crate) fn rises_to(&self, now: Moment) -> Option<Mib> {
         let seen = self

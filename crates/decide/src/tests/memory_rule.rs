@@ -142,16 +142,18 @@ fn windows_is_reduced_last() {
 }
 
 #[test]
-fn a_fast_rise_gets_memory_long_before_the_margin_also_in_a_pause() {
+fn a_fast_rise_gets_memory_before_the_margin_also_in_a_pause() {
+    // The rise of one tick, in percent of the memory above the margin.
     for (rise, is_paused, grows) in [
-        (100, false, false),
-        (1500, false, true),
-        (100, true, false),
-        (1500, true, true),
+        (10, false, false),
+        (75, false, true),
+        (10, true, false),
+        (75, true, true),
     ] {
         let mut node = overcommitted();
         node.harness.snapshot.cluster.pause = is_paused.then(|| Pause::new("root", NOW, "", false));
-        node.needs[0] += rise;
+        let has = node.harness.vm(101).memory.balloon.actual.get().unwrap().0;
+        node.needs[0] += (has - node.needs[0] - 512) * rise / 100;
         let changes = node.step().changes;
         assert_eq!(
             changes.iter().any(Change::grows),
