@@ -2,7 +2,8 @@
 //!
 //! `pct`, pvestatd and others write the files with the limits. The node reads these files, and writes the files that
 //! the kernel generates. The effects at each limit were measured with a real kernel: above the hard limit, it kills a
-//! process within a second; at the soft limit, it drops file cache, which is then read again. Old files fill the
+//! process within a second; at the soft limit, it drops file cache, which is then read again. A program that
+//! allocates is held a little above the soft limit, so the few MiB up to the hard limit of Proxmox VE do not save it. Old files fill the
 //! rest of the limit. To read one of them again is a refault too, but the container hardly stalls for it.
 //!
 //! Files on ZFS are cached by the ARC of the node, which no control group is charged for.
@@ -30,6 +31,16 @@ const READ_AGAIN: f64 = 0.5;
 const STALL_S_PER_MIB: f64 = 0.0008;
 /// The number of times that a process exceeds `memory.high` while it reads one MiB at that limit, as recorded.
 const HIGH_EVENTS_PER_MIB: f64 = 4.0;
+/// The fraction above `memory.high` at which the kernel holds a program that allocates: 15 of 508 MiB, as recorded.
+const HELD_ABOVE: f64 = 0.03;
+/// The MiB that a held program still gets each second. The kernel delays an allocation, here of a huge page, by two seconds at most.
+const CREEPS: f64 = 1.0;
+/// The `oom` events of one kill, as recorded: when a program reaches `memory.max`, and when that is set below the use.
+const OOMS_OF_RISE: u64 = 2;
+const OOMS_OF_CUT: u64 = 34_680;
+/// The file in a control group in which `pct` leaves a `memory.max` below the use. A real kernel kills during that write, however
+/// soon the limit is raised again.
+pub(crate) const CUT: &str = "cut";
 /// The number of pages in a mebibyte.
 const PAGES: f64 = 256.0;
 
@@ -61,6 +72,7 @@ pub(crate) struct Memory {
     pub(crate) high: u64,
     pub(crate) max: u64,
     pub(crate) oom_kills: u64,
+    ooms: u64,
     struck_until: f64,
 }
 
@@ -80,16 +92,20 @@ impl Memory {
         };
         let soft = limits.soft.unwrap_or(f64::INFINITY);
         let hard = limits.hard.unwrap_or(f64::INFINITY);
-        let all = wanted + wants.shared + KERNEL_MIB;
+        let (all, had) = (wanted + wants.shared + KERNEL_MIB, self.kept());
+        let is_cut = had + self.swapped - limits.swap.max(self.swapped) > hard;
         self.shared = wants.shared;
         self.swapped = (all - soft.min(hard)).clamp(0.0, limits.swap.min(wanted));
-        self.anonymous = wanted - self.swapped;
-        if self.kept() > hard {
+        let held_at = (soft * (1.0 + HELD_ABOVE)).max(had + CREEPS * dt);
+        let held_back = (all - self.swapped - held_at).clamp(0.0, wanted - self.swapped);
+        self.anonymous = wanted - self.swapped - held_back;
+        if is_cut || self.kept() > hard {
             // The kernel drops the cache, and kills before it charges more than the limit.
-            self.anonymous = (hard - self.shared - KERNEL_MIB).max(0.0);
+            self.anonymous = (hard - self.shared - KERNEL_MIB).clamp(0.0, self.anonymous);
             (self.cache, self.old_files) = (0.0, 0.0);
             self.max += 1;
             self.oom_kills += 1;
+            self.ooms += if is_cut { OOMS_OF_CUT } else { OOMS_OF_RISE };
             self.struck_until = now + RECOVERS_S;
             return 1.0;
         }
@@ -112,7 +128,7 @@ impl Memory {
         }
         if self.kept() > soft {
             self.high += 1;
-            waited += 0.5;
+            waited += if held_back > 0.0 { 1.0 } else { 0.5 };
         }
         waited.min(1.0)
     }
@@ -153,6 +169,8 @@ pub(crate) struct Container {
     cpus: u32,
     quota: ContainerCpuLimit,
     limits: Limits,
+    /// See [`CUT`].
+    cut: Option<f64>,
     pub(crate) memory: Memory,
     /// The MiB that the programs have read from the disk, and the number of these reads.
     disk_reads: (f64, f64),
@@ -209,6 +227,7 @@ impl Container {
             cpus,
             quota: ContainerCpuLimit::default(),
             limits: Limits::default(),
+            cut: None,
             memory: Memory::default(),
             disk_reads: (0.0, 0.0),
             cpu_wanted: 0.0,
@@ -247,6 +266,10 @@ impl Container {
                 .unwrap_or(f64::INFINITY)
                 .min(host_swap),
         };
+        if let Some(cut) = mebibytes(CUT) {
+            fs::remove_file(group(layout, self.id).join(CUT)).ok();
+            self.cut = cut;
+        }
         if let Some((limit, period)) = read("cpu.max").and_then(|text| parse_cpu_max(&text)) {
             self.quota = ContainerCpuLimit {
                 limit,
@@ -290,7 +313,15 @@ impl Container {
             read_once: charged(self.demand.read_once_mib(age)),
             reread: charged(self.demand.reread_mib(age)),
         };
-        self.stalled = self.memory.advance(self.limits, wants, (now, dt));
+        let hard = self.cut.take().or(self.limits.hard);
+        self.stalled = self.memory.advance(
+            Limits {
+                hard,
+                ..self.limits
+            },
+            wants,
+            (now, dt),
+        );
         if wants.files > self.memory.cache {
             let read = self.demand.reads_mib_per_s * (1.0 - self.memory.cache / wants.files) * dt;
             self.disk_reads.0 += read;
@@ -324,8 +355,8 @@ impl Container {
         let kills = memory.oom_kills;
         let events = |kills_of_own: u64| {
             format!(
-                "low 0\nhigh {}\nmax {}\noom {kills}\noom_kill {kills_of_own}\noom_group_kill 0\n",
-                memory.high, memory.max
+                "low 0\nhigh {}\nmax {}\noom {}\noom_kill {kills_of_own}\noom_group_kill 0\n",
+                memory.high, memory.max, memory.ooms
             )
         };
         for (name, text) in [

@@ -15,7 +15,7 @@ use super::session::Session;
 use super::store;
 use super::update::unique_tags;
 use crate::faults::Point;
-use crate::node::container::soft_limit;
+use crate::node::container::{CUT, soft_limit};
 use crate::vmconf::schema::split_list;
 use crate::vmconf::{Keys, VmConfig, comment_lines, decode_text, is_key};
 
@@ -389,6 +389,11 @@ impl Group<'_> {
                 let soft = self.session.read(self.file("memory.high"));
                 if soft.unwrap_or_default().trim() != "max" {
                     self.write("memory.high", &soft_limit(number as u64).to_string())?;
+                }
+                let used = self.session.read(self.file("memory.current"));
+                let used = used.and_then(|bytes| bytes.trim().parse::<f64>().ok());
+                if used > Some(number * 1024.0 * 1024.0) {
+                    self.write(CUT, &mib(number))?;
                 }
                 self.write("memory.max", &mib(number))
             }

@@ -7,7 +7,8 @@ use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::sync::mpsc;
+use std::thread;
 
 use super::failure::{Done, EARLY, Failure, INTERRUPTED};
 use super::session::Session;
@@ -138,15 +139,14 @@ pub(crate) fn lock_file(session: &Session, name: &str) -> Done<VmLock> {
         Err(TryLockError::WouldBlock) => session.warn("trying to acquire lock...\n"),
         Err(TryLockError::Error(error)) => return Err(cannot(system_text(&error))),
     }
-    let deadline = Instant::now() + session.delays().scaled(session.delays().flock_s);
-    while Instant::now() < deadline {
-        if file.try_lock().is_ok() {
-            session.warn(" OK\n");
-            return Ok(VmLock(file));
-        }
-        session.sleep(0.02);
-    }
-    Err(cannot("got timeout".to_owned()))
+    // Proxmox VE sleeps in `flock`, so it gets the lock before a process that polls.
+    let (sender, locked) = mpsc::channel();
+    thread::spawn(move || sender.send(file.lock().map(|()| file)).ok());
+    let locked = locked.recv_timeout(session.delays().scaled(session.delays().flock_s));
+    let locked = locked.map_err(|_| cannot("got timeout".to_owned()))?;
+    let file = locked.map_err(|error| cannot(system_text(&error)))?;
+    session.warn(" OK\n");
+    Ok(VmLock(file))
 }
 
 /// The process ID of the VM's QEMU, if the VM runs on this node.

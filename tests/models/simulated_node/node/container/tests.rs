@@ -157,3 +157,39 @@ fn old_files_make_room_for_processes_without_a_stall() {
     let waited = memory.advance(LIMITS, wants, (1.0, 1.0));
     assert_eq!((waited, memory.cache, memory.oom_kills), (0.0, 96.0, 0));
 }
+
+#[test]
+fn a_program_is_killed_in_the_gap_of_proxmox_and_held_in_a_wide_one_as_recorded() {
+    let held = include_str!("../../../../data/recordings/containers/nearly-full-throttled.csv");
+    let killed = include_str!("../../../../data/recordings/containers/nearly-full-killed.csv");
+    let rises = |recorded| {
+        let limits = Limits {
+            hard: Some(column(recorded, "memory.max")[0]),
+            ..LIMITS
+        };
+        let mut memory = Memory::default();
+        for (second, anonymous) in [(0.0, 440.0), (1.0, 740.0)] {
+            memory.advance(limits, Wants { anonymous, ..IDLE }, (second, 1.0));
+        }
+        assert_eq!(memory.oom_kills as f64, rise(recorded, "oom_kill"));
+        memory
+    };
+    assert_near(rises(held).kept(), column(held, "current")[1], 0.01);
+    assert_eq!(rises(killed).ooms, 2);
+}
+
+#[test]
+fn a_held_program_creeps_on_until_it_is_killed() {
+    let (memory, _) = lives(280.0, 295.0, 0.0, WANTS);
+    assert_eq!(memory.oom_kills, 1);
+}
+
+#[test]
+fn a_log_that_is_written_into_a_full_cache_raises_only_the_high_events() {
+    let mut memory = Memory::default();
+    let wants = |read_once| Wants { read_once, ..IDLE };
+    memory.advance(LIMITS, wants(ARCHIVE_MIB), (0.0, 1.0));
+    let before = memory.high;
+    let waited = memory.advance(LIMITS, wants(ARCHIVE_MIB + 1.0), (1.0, 1.0));
+    assert!(memory.high > before && memory.refaults == 0.0 && waited < 0.001);
+}
