@@ -164,7 +164,11 @@ impl Agent {
                 .executor
                 .bring_online(&snapshot, &self.config.settings);
             self.announce_returns(&plan);
-            self.changes.executor.keep_hard_limits(&snapshot);
+            // No later tick would let a container grow into its gap.
+            if self.process.options.once {
+                plan.reclaimed.gaps.clear();
+            }
+            self.changes.executor.keep_hard_limits(&snapshot, &plan);
             self.changes.begin_all(&mut plan, &self.inputs.observer);
             self.follow_reclaimed(&plan.reclaimed);
             if snapshot.cluster.quorate.get() == Some(true) && snapshot.cluster.pause.is_none() {
@@ -508,6 +512,7 @@ impl Agent {
         self.services.close();
         let reduced = self.changes.return_what_fits();
         self.finish(super::STOP_WITHIN).await;
+        self.changes.executor.close_gaps().await;
         for (vm, size) in reduced {
             self.warn_of_reduced(vm, size);
         }

@@ -246,7 +246,6 @@ impl Executor {
         if pending {
             self.revert(change, &mut outcome).await;
         }
-        self.catch_up(change, config.memory, &outcome, reports);
         (outcome, read_back)
     }
 

@@ -1,5 +1,8 @@
 //! Containers: changes sizes with `pct set` and reads them back from the control group.
 //!
+//! A scale-up of memory needs no `pct`: the agent raises the limits in the control group, and then `memory` in the file. `pct`
+//! would write its size to the control group seconds later, when the container can already need more.
+//!
 //! If a container gets less memory than it needs, the kernel kills its processes, while `pct set` reports success. So a
 //! shrink sets the soft limit first: under it the kernel only frees the memory that it can reclaim. `pct set`
 //! follows, and the [hard limit](hard_limit) stays at least at the configured size. The agent watches the container after
@@ -19,17 +22,19 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{clock, pools};
 use vm_autoscale_methods::SHRINK_FRACTION;
 use vm_autoscale_model::{
-    Amount, Change, Cores, Method, Mib, Outcome, OutcomeCause, Reading, Source, VmId,
+    Amount, Change, Cores, GuestKind, Method, Mib, Outcome, OutcomeCause, Reading, Source, VmId,
 };
 use vm_autoscale_pve::container::{ContainerMemory, USED_CACHE};
 use vm_autoscale_pve::{ContainerCgroup, ReadError, VmConfig};
 
 use super::actuator::Actuator;
 use super::guest::GuestReaction;
+use super::guest_lock::{LOCK_TIMEOUT, lock_guest};
 use super::judge::CommandResult;
 use super::methods;
 use super::setter::Setter;
 pub(super) use group::Group;
+use hard_limit::Gaps;
 use lowered::restore_soft_limit;
 use turns::MemoryTurns;
 
@@ -56,13 +61,18 @@ pub(super) struct Lxc {
     layout: Layout,
     pct: Setter,
     pub(super) turns: MemoryTurns,
+    gaps: Gaps,
 }
 
 impl Lxc {
     /// The containers under `layout`, changed by `pct`.
     pub(super) fn new(layout: Layout, pct: Setter) -> Self {
-        let turns = MemoryTurns::default();
-        Self { layout, pct, turns }
+        Self {
+            layout,
+            pct,
+            turns: MemoryTurns::default(),
+            gaps: Gaps::default(),
+        }
     }
 
     fn group(&self, vm: VmId) -> Group {
@@ -70,30 +80,55 @@ impl Lxc {
     }
 
     /// The configured memory of `vm`; zero if it is unknown, in which case `pct` is not started either.
-    pub(super) async fn configured(&self, vm: VmId) -> Mib {
+    async fn configured(&self, vm: VmId) -> Mib {
         let own = self.pct.configured_options(vm).await.ok().flatten();
         own.map_or(Mib::ZERO, |own| own.memory)
     }
 
-    /// Sets the memory of a container with this `configured` size with `pct`.
-    pub(super) async fn set_memory(&self, vm: VmId, size: Mib, configured: Mib) -> CommandResult {
+    /// Raises `memory` in the file of `vm` to the `size` that the running container has. Waits at most `wait` for its lock.
+    ///
+    /// # Errors
+    /// The file must change, but cannot be locked or written.
+    pub(super) async fn write_memory(
+        &self,
+        vm: VmId,
+        size: Mib,
+        wait: Duration,
+    ) -> Result<(), OutcomeCause> {
+        let lock = lock_guest(&self.layout, GuestKind::Lxc, vm, wait).await?;
+        // An admin or a restart can have set less before the agent got the lock.
+        if self.group(vm).memory_limit().await.ok().flatten() < Some(size) {
+            return Ok(());
+        }
+        self.pct.raise_memory(vm, size, lock).await
+    }
+
+    /// Gives the running container `size` and its gap, unless it has more.
+    async fn raise_limits(&self, vm: VmId, size: Mib) -> io::Result<()> {
+        self.group(vm)
+            .raise_limits(size, self.gaps.hard_limit(vm, size))
+            .await
+    }
+
+    /// Sets the memory with `pct`, and keeps the hard limit at `hard` if that is more.
+    async fn set_memory(&self, vm: VmId, size: Mib, hard: Mib) -> CommandResult {
         let memory = [("memory", size.0.to_string())];
         // `pct` would change nothing, but could fail.
         if self.pct.has_options(vm, &memory).await == Ok(true) {
             return CommandResult::Returned;
         }
         let set = async { CommandResult::from_set(self.pct.set(vm, &memory).await) };
-        self.keeping_hard_limit(vm, (size, configured), Box::pin(set))
+        self.keeping_hard_limit(vm, (size, hard), Box::pin(set))
             .await
     }
 
-    /// Increases the memory: first in the kernel, at once, and then with `pct`, which needs a second to start.
+    /// Increases the memory for a command: first in the kernel, at once, and then with `pct`, which needs a second to start.
     async fn grow(&self, vm: VmId, to: Mib, configured: Mib) -> CommandResult {
         let group = self.group(vm);
         if group.has_more_than(to).await {
             return CommandResult::NothingSet(OutcomeCause::Edited);
         }
-        if let Err(e) = group.raise_limits(to).await {
+        if let Err(e) = group.raise_limits(to, to).await {
             tracing::debug!("CT {vm}: {e}; the agent falls back to `pct set`");
         }
         self.set_memory(vm, to, configured).await
@@ -172,7 +207,7 @@ impl Lxc {
         let lxc = self.clone();
         // A shrink that waited for a hanging disk would be outdated.
         let noted = pools::LOWERED_NOTES
-            .run(move || lxc.note_lowered(vm, had_soft_limit))
+            .run(move || lxc.note_lowered(vm, had_soft_limit, from.max(configured)))
             .await;
         if let Err(e) = noted.map_err(io::Error::other).flatten() {
             let path = self.layout.lowered_dir();
@@ -194,9 +229,13 @@ impl Lxc {
                 _ => Err(CommandResult::NothingSet(OutcomeCause::Overtaken)),
             }
         };
-        let configured = if had_soft_limit { configured } else { to };
+        let kept = if had_soft_limit {
+            self.gaps.hard_limit(vm, to).max(configured)
+        } else {
+            to
+        };
         let ran = match lowered.await {
-            Ok(()) => self.set_watched(vm, &group, (from, to), configured).await,
+            Ok(()) => self.set_watched(vm, &group, (from, to), kept).await,
             Err(ran) => ran,
         };
         let restored = match ran {
@@ -218,24 +257,25 @@ impl Lxc {
         ran
     }
 
-    /// Sets the new size with `pct`, and restores the previous size if the new one harms the container.
+    /// Sets the new size with `pct`, and restores the previous size if the new one harms the container. `kept` is the hard
+    /// limit for the new size.
     async fn set_watched(
         &self,
         vm: VmId,
         group: &Group,
         (from, to): (Mib, Mib),
-        configured: Mib,
+        kept: Mib,
     ) -> CommandResult {
         let before = match group.memory().await {
             Ok(before) => before,
             Err(e) => return unreadable(&e),
         };
         let hard = group.hard_limit().await;
-        let ran = self.set_memory(vm, to, configured).await;
+        let ran = self.set_memory(vm, to, kept).await;
         if ran != CommandResult::Returned {
             // A failed `pct` may already have changed the kernel's limit, which it sets before the configuration.
             let is_admins = matches!(group.memory_limit().await, Ok(Some(has)) if has != to);
-            if !is_admins && let Err(e) = group.raise_limits(from).await {
+            if !is_admins && let Err(e) = self.raise_limits(vm, from).await {
                 tracing::warn!("CT {vm}: the agent cannot restore the memory limit of {from}: {e}");
             }
             return match ran {
@@ -248,13 +288,13 @@ impl Lxc {
         }
         // `pct` does not set the kernel's limit if the configuration already had this size.
         let limits = |size| move |files: &ContainerCgroup| files.set_hard_limit(size);
-        if let Some(hard) = hard.filter(|hard| *hard > to.max(configured))
+        if let Some(hard) = hard.filter(|hard| *hard > kept)
             && group.hard_limit().await == Some(hard)
-            && let Err(e) = group.lower(limits(to.max(configured)), limits(hard)).await
+            && let Err(e) = group.lower(limits(kept), limits(hard)).await
         {
             // A write that ends late is reverted by its thread, so the configuration must not keep the new size.
             let why = OutcomeCause::LimitNotSet(e.to_string());
-            return CommandResult::Failed(self.undo_shrink(vm, group, from, configured, why).await);
+            return CommandResult::Failed(self.undo_shrink(vm, group, from, kept, why).await);
         }
         let why = match watch(group, &before, to).await {
             Ok(()) => return CommandResult::Returned,
@@ -262,7 +302,7 @@ impl Lxc {
             Err(CommandResult::Failed(e)) => OutcomeCause::NotWatched(Box::new(e)),
             Err(stopped) => return stopped,
         };
-        CommandResult::Undone(self.undo_shrink(vm, group, from, configured, why).await)
+        CommandResult::Undone(self.undo_shrink(vm, group, from, kept, why).await)
     }
 
     /// Restores the previous memory, unless an admin gave more. Returns `why`, with the errors of the restoration.
@@ -271,29 +311,18 @@ impl Lxc {
         vm: VmId,
         group: &Group,
         from: Mib,
-        configured: Mib,
+        kept: Mib,
         why: OutcomeCause,
     ) -> OutcomeCause {
         // Where Proxmox VE sets no soft limit, only the hard limit shows an admin's size.
-        if group.has_more_than(from).await || group.hard_limit().await > Some(from.max(configured))
-        {
+        if group.has_more_than(from).await || group.hard_limit().await > Some(from.max(kept)) {
             return why.followed_by(OutcomeCause::Edited);
         }
-        // The kernel's limit is set first, because `pct` needs a second to start.
-        let mut result = match group.raise_limits(from).await {
+        let mut result = match self.raise_limits(vm, from).await {
             Ok(()) => why,
             Err(e) => why.followed_by(OutcomeCause::PreviousLimitRejected(e.to_string())),
         };
-        // Unlike a shrink, this never becomes outdated, so it is retried.
-        let memory = [("memory", from.0.to_string())];
-        let set = async { CommandResult::from_set(self.pct.restore(vm, &memory).await) };
-        let ran = self
-            .keeping_hard_limit(vm, (from, configured), Box::pin(set))
-            .await;
-        if let CommandResult::Failed(e)
-        | CommandResult::Declined(e)
-        | CommandResult::Interrupted(e) = ran
-        {
+        if let Err(e) = self.write_memory(vm, from, LOCK_TIMEOUT).await {
             result = result.followed_by(OutcomeCause::NotRestored {
                 vm,
                 memory: from,
@@ -448,11 +477,10 @@ impl Actuator for Lxc {
         size: Mib,
         _: Option<&VmConfig>,
     ) -> Result<(), OutcomeCause> {
-        let group = self.group(guest);
-        if group.has_more_than(size).await {
+        if self.group(guest).has_more_than(size).await {
             return Err(OutcomeCause::Edited);
         }
-        let raised = group.raise_limits(size).await;
+        let raised = self.raise_limits(guest, size).await;
         raised.map_err(|e| OutcomeCause::LimitNotSet(e.to_string()))
     }
 

@@ -4,21 +4,17 @@
 //! qemu_cpu_hotplug; Memory.pm: qemu_memory_hotplug). A lost quorum or a kill can prevent that write. Further plugs and live
 //! migrations then fail, and no command of Proxmox VE corrects the size. So this is the one place where the agent itself
 //! writes a size to the configuration of a VM. The balloon and the CPU limit have the same gap, which another `qm set` closes.
-//!
-//! After a failed `pct set`, a running container already has its new memory limit, and would lose it at the next start.
 
 use std::time::Duration;
 
-use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use crate::actuator::Actuator;
 use crate::blocking::blocking;
-use crate::executor::{Executor, ExecutorUpdate};
+use crate::executor::Executor;
 use crate::guest::{POLL_INTERVAL, read_process};
 use crate::guest_lock::{LOCK_TIMEOUT, lock_guest};
-use crate::judge::{CPU_LIMIT_TOLERANCE, CommandResult};
-use crate::lxc::Group;
+use crate::judge::CPU_LIMIT_TOLERANCE;
 use crate::methods;
 use vm_autoscale_cluster::restore::SetCommand;
 use vm_autoscale_cluster::{self as cluster, VmFacts, read_config_text};
@@ -32,10 +28,6 @@ use vm_autoscale_pve::{ContainerCgroup, Hotplug, VmConfig};
 
 /// The time for which `qm` waits for a busy monitor (QMPClient.pm).
 const MONITOR_TIMEOUT: Duration = Duration::from_secs(3);
-/// The pause before the first attempt to write a container's memory, and the longest pause. An attempt that
-/// finds a lock starts no process.
-const PAUSE: Duration = Duration::from_secs(5);
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
 impl Executor {
     /// Reverts a value that waits for a power cycle, because the change was meant to take effect now.
@@ -342,83 +334,6 @@ impl Executor {
     /// the late value would otherwise count as an admin's, and replace the configured memory in the baseline.
     pub fn setting_memory(&self) -> Vec<VmId> {
         self.lxc.turns.containers()
-    }
-
-    /// Starts the attempts if only the kernel may have the memory limit that `change` left: the new one, or the previous
-    /// one after a shrink that was undone or failed. `configured` is the memory in the configuration before the change.
-    pub(super) fn catch_up(
-        &self,
-        change: &Change,
-        configured: Mib,
-        outcome: &Outcome,
-        reports: &mpsc::UnboundedSender<ExecutorUpdate>,
-    ) {
-        let limit = match outcome {
-            Outcome::Partial(_) => change.to,
-            // An admin wrote the new size to the file.
-            _ if change.to == Amount::Memory(configured) => return,
-            Outcome::Undone(_) | Outcome::Refused(_) if !change.grows() => change.from,
-            _ => return,
-        };
-        if let (Method::Limit, Amount::Memory(size)) = (change.method, limit) {
-            let (executor, change, reports) = (self.clone(), change.clone(), reports.clone());
-            tokio::spawn(async move { executor.write_memory(&change, size, &reports).await });
-        }
-    }
-
-    /// Retries until the configuration has the memory `size`, or the container has another limit.
-    async fn write_memory(
-        &self,
-        change: &Change,
-        size: Mib,
-        reports: &mpsc::UnboundedSender<ExecutorUpdate>,
-    ) {
-        let (vm, group) = (change.vm, Group::new(&self.layout, change.vm));
-        // An undo replaces only the value of its shrink. Any other value is an admin's.
-        let is_undo = change.from == Amount::Memory(size);
-        let is_outdated =
-            |memory| memory != size && (!is_undo || change.to == Amount::Memory(memory));
-        let mut pause = PAUSE;
-        loop {
-            sleep(pause).await;
-            pause = (pause * 2).min(LONGEST_PAUSE);
-
-            // Stop if the write is no longer needed.
-            if !group.has_limit(size).await {
-                return;
-            }
-            // The container was released.
-            if let Ok(None) = self.facts(vm).await {
-                return;
-            }
-            match self.config(vm).await {
-                Ok(config) if !is_outdated(config.memory) => return,
-                Ok(config) if config.lock.is_none() => {}
-                _ => continue,
-            }
-
-            // The next pass reads the configuration again and ends the loop if this write succeeded.
-            let Ok(slot) = self.slots.next_slot().await else {
-                continue;
-            };
-            let Ok(_turn) = self.lxc.turns.wait(vm).await else {
-                continue;
-            };
-            // A change or a release can have set another limit during these waits.
-            let _floor = self.pct.floors.hold(vm);
-            if !group.has_limit(size).await {
-                continue;
-            }
-            let config = self.prepare(change, reports).await;
-            if !config.is_ok_and(|config| is_outdated(config.memory)) {
-                continue;
-            }
-            let set = self.lxc.set_memory(vm, size, self.lxc.configured(vm).await);
-            let set = slot.hold_during(set).await;
-            if set != CommandResult::Returned {
-                tracing::debug!("CT {vm}: pct did not store the new memory size: {set:?}");
-            }
-        }
     }
 }
 

@@ -278,6 +278,9 @@ impl Executor {
         vm: VmId,
         by: Actor,
     ) -> Result<(), OutcomeCause> {
+        if kind == GuestKind::Lxc {
+            self.close_gap(vm).await;
+        }
         self.setter(kind).clean_up_file(vm).await?;
         let (files, node) = (self.files.clone(), self.node.clone());
         blocking(move || {

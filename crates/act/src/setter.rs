@@ -4,6 +4,7 @@
 //! argument, because `qm` copies its arguments to the journal and to the cluster log (API2/Qemu.pm: update_vm_api).
 
 use std::collections::{BTreeSet, HashMap};
+use std::fs::File;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -134,6 +135,11 @@ impl Setter {
         let read = blocking(move || VmFacts::read(&files, vm).map_err(OutcomeCause::from_error));
         let facts = read.await.map_err(SetError::NotStarted)?;
         Ok(facts.map(|facts| facts.baseline.own))
+    }
+
+    /// The configuration of `vm`, also without quorum.
+    pub(super) async fn config(&self, vm: VmId) -> Result<VmConfig, OutcomeCause> {
+        Ok(VmConfig::parse(&self.configuration(vm).await?))
     }
 
     async fn configuration(&self, vm: VmId) -> Result<String, OutcomeCause> {
@@ -268,17 +274,49 @@ impl Setter {
             }
             Ok(rewrite)
         });
-        let Some(Rewrite { before, after, .. }) = write.await? else {
+        let Some(rewrite) = write.await? else {
             return Ok(None);
         };
-        let digest = cluster::config_digest(&after);
-        // The new lines need no check by `qm config`.
-        if let Some((checked, _)) = self.checked().get_mut(&vm)
-            && *checked == before
-        {
-            *checked = after;
-        }
+        let digest = cluster::config_digest(&rewrite.after);
+        self.note_rewritten(vm, rewrite);
         Ok(digest)
+    }
+
+    /// Raises `memory` in the file of the container `vm` to `size`; see [`Rewrite::raise_memory`]. `lock` is the container's lock.
+    ///
+    /// # Errors
+    /// The file must change, but cannot be written.
+    pub(super) async fn raise_memory(
+        &self,
+        vm: VmId,
+        size: Mib,
+        lock: File,
+    ) -> Result<(), OutcomeCause> {
+        let setter = self.clone();
+        blocking(move || {
+            let Self { files, node, .. } = &setter;
+            // The lock also covers a write that outlasts the time limit.
+            let _locks = (lock, files.lock_shared_data());
+            let is_wanted = setter.records_in_notes.load(Ordering::Relaxed);
+            let planned = Rewrite::raise_memory(files, (node, vm), size, is_wanted, clock::now());
+            if let Some((rewrite, edits)) = planned.map_err(OutcomeCause::from_error)? {
+                let edits = edits.into_iter().filter_map(|edit| edit.by_hand(vm, true));
+                setter.edits_found().extend(edits);
+                rewrite.write(files).map_err(OutcomeCause::from_error)?;
+                setter.note_rewritten(vm, rewrite);
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// The lines that the agent has written need no check by `qm config`.
+    fn note_rewritten(&self, vm: VmId, rewrite: Rewrite) {
+        if let Some((checked, _)) = self.checked().get_mut(&vm)
+            && *checked == rewrite.before
+        {
+            *checked = rewrite.after;
+        }
     }
 
     /// Runs `command`, which sets `options` of `vm`. A command that fails after it has written them counts as successful.

@@ -277,7 +277,7 @@ impl SimulatedNode {
                         Reading::Known { value, .. } if value.pressure
                     );
                     if let (Some(container), true) = (&mut vm.container, is_under_pressure) {
-                        container.squeezed = Some(now);
+                        (container.squeezed, container.under_pressure) = (Some(now), Some(now));
                     }
                 }
             }

@@ -1,11 +1,12 @@
 //! Turns a snapshot into a plan: [`guest`] makes a proposal for each guest and resource, and [`crate::node`] grants them.
 
-use vm_autoscale_model::{Mib, Moment, Plan, Reason, Resource, Settings, Snapshot};
+use vm_autoscale_model::{Mib, Moment, Plan, Reason, Reclaimed, Resource, Settings, Snapshot};
 
 use crate::guest::learn::hold_methods_moved_by_hand;
 use crate::guest::proposal;
 use crate::learned::Learned;
 use crate::node::full_node::{full_node, memory_capacity};
+use crate::node::gaps::gaps;
 use crate::node::live_sizes::live_sizes;
 use crate::node::memory::NodeMemory;
 use crate::node::{cpu_capacity, memory_rule};
@@ -32,6 +33,7 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
         Ok(memory) => memory_rule::apply(&mut of_memory, memory),
         Err(why) => proposal::refuse_all(&mut of_memory, &Reason::Unmeasured { why: why.clone() }),
     }
+    let gaps = gaps(&of_memory, memory.as_mut().ok(), snapshot);
     let known = memory.as_ref().ok();
     let capacity = known.map(|memory| memory_capacity(&of_memory, memory, snapshot));
     let full = known.and_then(|memory| full_node(&of_memory, memory, snapshot, &settings.host));
@@ -55,7 +57,7 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
             .filter_map(|p| Some(*p.recommended.take()?))
             .collect(),
         urgent: proposal::urgent(&proposals, learned, now),
-        reclaimed,
+        reclaimed: Reclaimed { gaps, ..reclaimed },
         by_hand,
         memory_committed: known.map_or(Mib::ZERO, |memory| memory.untouched.to_mib()),
         capacity,

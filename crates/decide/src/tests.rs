@@ -5,6 +5,7 @@ mod blocked;
 mod budget;
 mod cache_growth;
 mod capacity;
+mod containers;
 mod defaults;
 mod dimms;
 mod failover_fit;

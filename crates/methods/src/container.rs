@@ -90,7 +90,17 @@ pub(super) fn limit(vm: &VmView, now: Moment) -> MethodState {
 }
 
 /// The reason why the container's memory must not shrink now, if there is one.
+///
+/// Each write into a full page cache makes the kernel reclaim, so that alone does not keep a container above its configured size.
+/// A cache that is in use shows while the shrink is watched.
 fn no_shrink(vm: &VmView, now: Moment) -> Option<Reason> {
-    let until = vm.container.as_ref()?.squeezed? + HOLD_AFTER_RECLAIM;
+    let container = vm.container.as_ref()?;
+    let has_grown = vm.memory.ceiling.get() > Some(vm.configured_options.memory);
+    let since = if has_grown {
+        container.under_pressure
+    } else {
+        container.squeezed
+    };
+    let until = since? + HOLD_AFTER_RECLAIM;
     (until > now).then_some(Reason::MemoryInUse { until })
 }

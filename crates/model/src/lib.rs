@@ -21,6 +21,7 @@ mod figures;
 mod finding;
 mod format;
 mod guest_kind;
+mod hard_limit;
 mod hint;
 mod hook;
 mod identity;
@@ -91,6 +92,7 @@ pub use figures::{
 pub use finding::{Finding, Subject, Viewer};
 pub use format::{DecodeError, Format, Stored, UnknownFormat};
 pub use guest_kind::GuestKind;
+pub use hard_limit::{ContainerLimits, gap_above};
 pub use hint::{Hint, KEY_LIFETIME, LONGEST_HINT, RequestKey};
 pub use hook::Hook;
 pub use identity::Identity;

@@ -14,6 +14,8 @@ pub struct Reclaimed {
     pub configured: BTreeMap<VmId, Mib>,
     /// The guests that can get more memory, and must therefore be read every second.
     pub watched: BTreeSet<VmId>,
+    /// The containers that keep [a gap](crate::gap_above) between their size and their hard limit, each with its maximum.
+    pub gaps: BTreeMap<VmId, Mib>,
     /// The target of each running guest.
     pub targets: BTreeMap<VmId, MemoryTarget>,
     /// The present size of each balloon that is still on its way to the target from which a scale-up starts.

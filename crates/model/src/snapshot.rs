@@ -236,7 +236,13 @@ pub struct ContainerView {
     /// The last time at which the kernel had to reclaim memory that the container uses: reclaim at the limit, refaults
     /// of file pages, or processes that waited for memory.
     pub squeezed: Option<Moment>,
-    /// The memory that is reserved on the node for sudden growth of the container. Its configured limit is not
+    /// The last time at which the container was under memory pressure, or lost a process at its limit.
+    #[serde(skip)]
+    pub under_pressure: Option<Moment>,
+    /// The hard limit; `None` if it is unknown, or if the container has no soft limit.
+    #[serde(skip)]
+    pub hard_limit: Option<Mib>,
+    /// The memory that is reserved on the node for sudden growth of the container, including the gap below its hard limit. Its configured limit is not
     /// committed, because the limits of a node's containers usually add up to more than it has.
     #[serde(rename = "growth_room")]
     pub growth_capacity: Mib,

@@ -79,8 +79,11 @@ impl Readings {
                     max_vcpus,
                     ..*configured
                 };
-                // With a pending `memory`, the ceiling of the balloon depends on the configured size.
-                if vm.memory.balloon.most.is_some() && !vm.methods.is_empty() {
+                // With a pending `memory`, the ceiling of the balloon depends on the configured size. So does the time for which a
+                // container keeps its memory.
+                if (vm.memory.balloon.most.is_some() || vm.container.is_some())
+                    && !vm.methods.is_empty()
+                {
                     vm.methods = method_states(vm, self.at);
                 }
             }

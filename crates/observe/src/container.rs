@@ -95,12 +95,52 @@ pub(super) struct WatchedContainer {
     /// The time of the last reading, and the total time in which any process had waited for a CPU until then.
     stalled: Option<(Duration, Duration)>,
     squeezed: Option<Moment>,
+    under_pressure: Option<Moment>,
+    kills: Option<Kills>,
     /// The last start of the container, if the agent has seen it.
     started: Option<Moment>,
     /// The used CPU time at the last sample; the largest value while the container is stopped.
     cpu_time: Duration,
     /// Notifies the agent when processes of the container wait for memory; `None` if the kernel has no such alarm.
     alarm: Option<PressureAlarm>,
+}
+
+/// Counts the processes that the kernel has killed at the container's own limit. `oom` tells the cause, and `oom_kill` the number,
+/// which also includes the kills by the node and at the limits of nested groups.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Kills {
+    /// The counters `oom` and `oom_kill` at the last reading.
+    counters: (u64, u64),
+    /// Whether `oom` has risen without a kill. The kernel writes its report between the two.
+    is_announced: bool,
+    pub(super) at_limit: u64,
+}
+
+impl Kills {
+    /// The count after a reading of the counters. Without an earlier reading, the smaller counter is the best guess.
+    pub(super) fn after(before: Option<Self>, ooms: u64, kills: u64) -> Self {
+        let counters = (ooms, kills);
+        // The counters of a container that was started again begin at zero.
+        let before = before.filter(|it| it.counters.0 <= ooms && it.counters.1 <= kills);
+        let Some(before) = before else {
+            return Self {
+                counters,
+                is_announced: false,
+                at_limit: ooms.min(kills),
+            };
+        };
+        let (was_full, new) = (ooms > before.counters.0, kills - before.counters.1);
+        let own = if was_full || before.is_announced {
+            new
+        } else {
+            0
+        };
+        Self {
+            counters,
+            is_announced: was_full && new == 0,
+            at_limit: before.at_limit + own,
+        }
+    }
 }
 
 /// The pressure events between two readings of the memory counters.
@@ -211,6 +251,9 @@ impl WatchedContainer {
         if self.pressure_events.under_pressure || self.pressure_events.at_limit {
             self.squeezed = Some(point.now);
         }
+        if self.pressure_events.under_pressure {
+            self.under_pressure = Some(point.now);
+        }
         self.pressure_events
     }
 
@@ -255,6 +298,7 @@ impl WatchedContainer {
                     cpu_time: self.cpu_time,
                     started: self.started,
                     memory: self.memory,
+                    kills: self.kills,
                     last_pressure_events: self.last_pressure_events,
                     ..Self::default()
                 },
@@ -268,8 +312,11 @@ impl WatchedContainer {
         }
         self.fill_memory(&mut view, &group, point);
         self.fill_cache_misses(&mut view, &group, point);
+        let has_soft_limit = group.has_soft_limit().unwrap_or(false);
         view.container = Some(ContainerView {
             squeezed: self.squeezed,
+            under_pressure: self.under_pressure,
+            hard_limit: group.hard_limit().ok().flatten().filter(|_| has_soft_limit),
             growth_capacity: growth_capacity(&group, config.memory),
         });
         let size = (host.cpus, host.memory);
@@ -310,7 +357,10 @@ impl WatchedContainer {
         };
         let memory = to_reading(group.memory(), point.own);
         view.memory.resident = memory.clone().map(|memory| memory.occupied());
-        view.memory.killed = memory.value().map(|memory| memory.out_of_memory);
+        if let (Some(memory), Ok(kills)) = (memory.value(), group.kills()) {
+            self.kills = Some(Kills::after(self.kills, memory.out_of_memory, kills));
+            view.memory.killed = self.kills.map(|kills| kills.at_limit);
+        }
         view.memory.need = memory.map(|memory| {
             let pressure_events = self.compare(memory, point);
             MemoryNeed {

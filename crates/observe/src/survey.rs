@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 
+use super::container::Kills;
 use super::container::{ContainerPressure, container_power};
 use super::guest::{self, GuestSystem, StatsTracker};
 use super::inspect::own_cache;
@@ -278,7 +279,8 @@ fn read_kernel(layout: &Layout, guest: LocalGuest) -> Result<(GuestReading, Coun
             reading.occupied = memory.as_ref().ok().map(|memory| memory.occupied());
             container = memory.as_ref().ok().copied();
             reading.most_used = group.memory_peak();
-            reading.kills = container.map_or(0, |memory| memory.out_of_memory);
+            let ooms = container.map_or(0, |memory| memory.out_of_memory);
+            reading.kills = Kills::after(None, ooms, group.kills().unwrap_or(0)).at_limit;
             reading.memory_need = memory.map(|memory| memory.need());
             (group.common, None)
         }

@@ -13,7 +13,7 @@ use super::config_file::cpu_count;
 use vm_autoscale_host::ReadError;
 use vm_autoscale_host::file::{read_counters, read_text};
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{Mib, VmId};
+use vm_autoscale_model::{Mib, VmId, gap_above};
 
 const MIB: u64 = 1 << 20;
 /// A number of pages (4 MiB). If the kernel rereads more dropped pages than this, the container uses its file cache.
@@ -63,6 +63,7 @@ pub struct ContainerMemory {
     /// The number of times that the hard limit was reached.
     pub max: u64,
     /// The number of times that the hard limit left no memory for an allocation, so that the kernel killed a process.
+    /// It is no number of kills: one kill has raised it by 34,680.
     pub out_of_memory: u64,
     /// The time for which at least one process waited for memory.
     pub stalled: Duration,
@@ -204,8 +205,16 @@ impl ContainerCgroup {
         })
     }
 
+    /// The number of processes of the container that any OOM killer has ended, also at the limit of a nested group.
+    ///
+    /// # Errors
+    /// When the file cannot be read or parsed.
+    pub fn kills(&self) -> Result<u64, ReadError> {
+        Ok(OomCounters::read(&self.path)?.kills)
+    }
+
     /// The memory that the container may allocate before the agent can react: a tenth of the occupied memory, at least
-    /// 64 MiB, and not above the container's limit.
+    /// 64 MiB, and not above the container's size. The unused part of a gap below the hard limit is added.
     ///
     /// # Errors
     /// When the container's memory or limit cannot be read.
@@ -213,10 +222,13 @@ impl ContainerCgroup {
         const LEAST: Mib = Mib(64);
         let occupied = self.memory()?.occupied();
         let capacity = Mib(occupied.0 / 10).max(LEAST);
-        Ok(match self.memory_limit()? {
-            Some(limit) => capacity.min(limit.saturating_sub(occupied)),
-            None => capacity,
-        })
+        let Some((size, hard)) = self.limits()? else {
+            return Ok(capacity);
+        };
+        let gap = hard
+            .min(size + gap_above(size))
+            .saturating_sub(size.max(occupied));
+        Ok(capacity.min(size.saturating_sub(occupied)) + gap)
     }
 
     /// What the container has read from block devices. Reads through ZFS are not among them.
@@ -243,10 +255,17 @@ impl ContainerCgroup {
     /// # Errors
     /// When a file cannot be read or parsed.
     pub fn memory_limit(&self) -> Result<Option<Mib>, ReadError> {
+        Ok(self.limits()?.map(|(size, _)| size))
+    }
+
+    /// Reads the present size and the hard limit. `None` means no limit.
+    ///
+    /// # Errors
+    /// When a file cannot be read or parsed.
+    pub fn limits(&self) -> Result<Option<(Mib, Mib)>, ReadError> {
         let soft = self.limit("memory.high")?.and_then(size_of_soft_limit);
-        Ok(self
-            .hard_limit()?
-            .map(|hard| soft.unwrap_or(hard).min(hard)))
+        let hard = self.hard_limit()?;
+        Ok(hard.map(|hard| (soft.unwrap_or(hard).min(hard), hard)))
     }
 
     /// Reads the hard limit (`memory.max`); `None` means no limit.
@@ -303,19 +322,21 @@ impl ContainerCgroup {
         self.write("memory.max", &limit.bytes().to_string())
     }
 
-    /// Sets the soft limit, if there is one, for a `memory` of `limit`, and the hard limit unless it is higher.
+    /// Sets the limits for a `memory` of `size`, and lowers no hard limit. The hard limit becomes `hard` if there is a soft limit,
+    /// and `size` otherwise.
     ///
     /// # Errors
     /// When the kernel refuses the write, or the container has stopped.
-    pub fn set_limits(&self, limit: Mib) -> io::Result<()> {
-        if self.hard_limit().ok().flatten() < Some(limit) {
-            self.set_hard_limit(limit)?;
+    pub fn set_limits(&self, size: Mib, hard: Mib) -> io::Result<()> {
+        let has_soft_limit = self.has_soft_limit().map_err(io::Error::other)?;
+        let hard = if has_soft_limit { hard } else { size };
+        if self.hard_limit().ok().flatten() < Some(hard) {
+            self.set_hard_limit(hard)?;
         }
-        match self.has_soft_limit() {
-            Ok(true) => self.set_soft_limit(limit),
-            Ok(false) => Ok(()),
-            Err(e) => Err(io::Error::other(e)),
+        if has_soft_limit {
+            self.set_soft_limit(size)?;
         }
+        Ok(())
     }
 
     fn write(&self, file: &str, value: &str) -> io::Result<()> {
@@ -394,6 +415,14 @@ mod tests {
             "the kills happened at limits of nested groups"
         );
         assert!(!memory.was_full(&memory));
+
+        assert_eq!(container.growth_capacity().unwrap(), Mib(64));
+        container.set_soft_limit(Mib(896)).unwrap();
+        assert_eq!(
+            container.growth_capacity().unwrap(),
+            Mib(64 + 128),
+            "with a gap"
+        );
     }
 
     #[test]
@@ -431,7 +460,7 @@ mod tests {
         let (_dir, group) =
             container(&[("memory.max", "4294967296"), ("memory.high", "2147483648")]);
         assert_eq!(group.memory_limit().unwrap(), Some(Mib(4096)), "a raw line");
-        group.set_limits(Mib(1024)).unwrap();
+        group.set_limits(Mib(1024), Mib(1152)).unwrap();
         assert_eq!(group.memory_limit().unwrap(), Some(Mib(1024)));
         assert_eq!(group.hard_limit().unwrap(), Some(Mib(4096)));
     }
@@ -447,12 +476,13 @@ mod tests {
         ]);
         assert_eq!(container.memory_limit().unwrap(), None);
         assert_eq!(container.cpus().unwrap(), 5);
-        container.set_limits(Mib(1024)).unwrap();
+        container.set_limits(Mib(1024), Mib(1152)).unwrap();
         assert_eq!(container.memory_limit().unwrap(), Some(Mib(1024)));
         assert!(!container.has_soft_limit().unwrap(), "none is introduced");
         container.set_soft_limit(Mib(1024)).unwrap();
-        container.set_limits(Mib(2048)).unwrap();
+        container.set_limits(Mib(2048), Mib(2176)).unwrap();
         let high = fs::read_to_string(container.path.join("memory.high")).unwrap();
         assert_eq!(high, (2032 * MIB).to_string());
+        assert_eq!(container.limits().unwrap(), Some((Mib(2048), Mib(2176))));
     }
 }

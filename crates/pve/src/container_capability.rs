@@ -47,10 +47,7 @@ pub fn container_capabilities(
         ),
         (
             Method::Limit,
-            unless_raw(
-                &["lxc.cgroup2.memory.max", "lxc.cgroup2.memory.high"],
-                memory,
-            ),
+            unless_raw(&crate::config_file::ContainerOptions::MEMORY_LIMITS, memory),
         ),
         (Method::Cores, unless_raw(&CPU_SETS, cores)),
     ])

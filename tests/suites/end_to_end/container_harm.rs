@@ -3,8 +3,6 @@
 
 use std::fs;
 
-use nix::sys::signal::Signal;
-
 use crate::containers::{code, guest_state, memory};
 use crate::half_done::first_outcome;
 use crate::support;
@@ -12,6 +10,8 @@ use support::command::Command;
 use support::container::Ct;
 use support::scenario::Curve;
 use support::{Daemon, Node, QUICK, eventually, history_says, library};
+
+const CONF: &str = "etc/pve/nodes/pve1/lxc/200.conf";
 
 /// A container whose memory `pct` has just lowered. The agent watches it for two seconds after `pct` has ended, so `pct`
 /// ends late: a test on a busy machine needs longer.
@@ -175,56 +175,6 @@ fn a_release_takes_no_memory_that_the_container_uses() {
 }
 
 #[test]
-fn the_configuration_gets_a_size_that_only_the_kernel_has() {
-    grow_although_pct_does("fail, text: 'CT is locked (backup)', code: 255");
-    grow_although_pct_does("nothing");
-}
-
-fn grow_although_pct_does(fault: &str) {
-    let node = Node::with_containers([Ct::new(200).uses(0.2, 300.0)]);
-    node.faults(&format!(
-        "- {{command: pct, args: set 200 --memory, do: {fault}, times: 1}}\n"
-    ));
-    node.write_config(&memory("{min: 3GiB, max: 8GiB}"));
-    let daemon = node.daemon();
-    eventually("the kernel has it", || node.ct(200).memory_mib == 3072.0);
-    eventually("the configuration has it too", || {
-        node.ct_conf(200).contains("memory: 3072\n")
-    });
-    assert_ne!(node.fired(), "", "the first `pct` has failed");
-    daemon.stop();
-}
-
-#[test]
-fn a_late_write_of_the_configuration_does_not_undo_the_next_growth() {
-    let node = Node::with_containers([Ct::new(200).uses(0.2, 300.0)]);
-    node.faults(
-        "- {command: pct, args: --memory 4096, do: fail, text: 'CT is locked (backup)', code: 255, times: 1}\n\
-         - {command: pct, args: --memory 4096, do: delay, seconds: 8, times: 1}\n\
-         - {command: pct, args: --memory 6144, do: delay, seconds: 8, times: 1}\n",
-    );
-    let set_min = |gib: u32| node.write_config(&memory(&format!("{{min: {gib}GiB, max: 8GiB}}")));
-    set_min(3);
-    let daemon = node.daemon();
-    daemon.says("applied");
-    set_min(4);
-    daemon.signal(Signal::SIGHUP);
-    eventually("the late write has begun", || {
-        node.fired().lines().count() >= 2
-    });
-
-    set_min(6);
-    daemon.signal(Signal::SIGHUP);
-    eventually("the container has grown", || {
-        node.ct(200).memory_mib >= 6144.0
-    });
-    node.load_ct(200, |load| load.memory_mib = Curve::Constant(4500.0));
-    crate::hand::decides(&daemon, 12);
-    assert_eq!(node.ct(200).oom_kills, 0);
-    daemon.stop();
-}
-
-#[test]
 fn doctor_says_why_no_method_of_a_container_moves() {
     let node = Node::with_containers([Ct::new(200).stopped(), Ct::new(201).uses(0.2, 300.0)]);
     node.write_config(QUICK);
@@ -284,30 +234,29 @@ fn a_pct_that_dies_after_lowering_the_kernels_limit_leaves_the_previous_limit() 
     node.agent(["pause"]).succeeded();
 
     // `pct` writes the configuration after the limit.
-    node.write("etc/pve/nodes/pve1/lxc/200.conf", &unchanged);
+    node.write(CONF, &unchanged);
     daemon.kill_commands();
     assert_ne!(first_outcome(&daemon, 200, "memory"), "applied");
     assert_eq!(node.truth_now().containers[&200].memory_mib, 4096.0);
 }
 
-/// A container whose harmful shrink was undone in the kernel only, because `pct` fails.
+/// A container whose harmful shrink was undone in the kernel only, because a backup has locked it.
 fn undone_in_the_kernel() -> (Node, Daemon) {
     let (node, daemon) = just_shrunk(Ct::new(200));
-    node.faults(
-        "- {command: pct, args: --memory 4096, do: fail, text: 'no space left', code: 255}\n",
-    );
+    let conf = node.read(CONF);
+    node.write(CONF, &format!("{conf}lock: backup\n"));
     node.load_ct(200, |load| load.memory_mib = Curve::Constant(3900.0));
     daemon.says("the container's configuration was not restored");
     (node, daemon)
 }
 
 #[test]
-fn a_harmful_shrink_is_undone_in_the_kernel_although_pct_fails() {
+fn a_harmful_shrink_is_undone_in_the_kernel_although_the_container_is_locked() {
     let (node, _daemon) = undone_in_the_kernel();
     assert_eq!(node.truth_now().containers[&200].memory_mib, 4096.0);
 
     // The container would start with the size at which a process was killed.
-    node.faults("");
+    node.pct(["unlock", "200"]).succeeded();
     eventually("the configuration has the previous size", || {
         node.ct_conf(200).contains("memory: 4096\n")
     });
@@ -316,16 +265,12 @@ fn a_harmful_shrink_is_undone_in_the_kernel_although_pct_fails() {
 #[test]
 fn a_late_undo_keeps_the_size_that_an_admin_wrote_to_the_file() {
     let (node, daemon) = undone_in_the_kernel();
-    let conf = node.ct_conf(200);
+    let conf = node.ct_conf(200).replace("lock: backup\n", "");
     let shrunk = conf
         .lines()
         .find(|line| line.starts_with("memory: "))
         .unwrap();
-    node.write(
-        "etc/pve/nodes/pve1/lxc/200.conf",
-        &conf.replace(shrunk, "memory: 4000"),
-    );
-    node.faults("");
+    node.write(CONF, &conf.replace(shrunk, "memory: 4000"));
     daemon.says("memory was changed by hand");
     assert!(node.ct_conf(200).contains("memory: 4000\n"));
 }

@@ -172,7 +172,7 @@ fn end(testbed: &mut Testbed, ct: u32) {
 }
 
 /// A program takes 25 MB a second. The agent decides each second, and a container of 512 MiB has 50 MiB above the threshold:
-/// a program that takes them faster can be killed before the agent sees it.
+/// a program that takes them faster waits in the gap below the hard limit.
 fn memory_grows_ahead_of_a_program_that_takes_it(testbed: &mut Testbed) {
     // As a container of Docker in this one.
     let nested = "ns/docker/x";
@@ -190,6 +190,9 @@ fn memory_grows_ahead_of_a_program_that_takes_it(testbed: &mut Testbed) {
         let conf = s.serial.run("cat /node/etc/pve/local/lxc/200.conf");
         let limit = s.limit(200);
         limit > 700 && conf.contains(&format!("memory: {limit}"))
+    });
+    testbed.eventually("the hard limit has its gap", |s| {
+        s.number(200, "memory.max", "") >> 20 == s.limit(200) + 128
     });
     end(testbed, 200);
 }

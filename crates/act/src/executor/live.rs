@@ -21,8 +21,8 @@ use crate::slots::Slot;
 use vm_autoscale_cluster::{Baseline, Occasion, pause};
 use vm_autoscale_host::clock;
 use vm_autoscale_model::{
-    Amount, Change, ChangeResult, FileUpdate, GuestKind, LiveSize, Mib, Outcome, OutcomeCause,
-    Reading, VmId,
+    Amount, Change, ChangeResult, FileUpdate, GuestKind, LiveSize, Method, Mib, Outcome,
+    OutcomeCause, Reading, VmId,
 };
 use vm_autoscale_pve::{VmConfig, pmxcfs};
 
@@ -50,13 +50,27 @@ impl Executor {
                 GuestKind::Lxc => self.set_live_with(&self.lxc, &change, live).await,
             }
         };
+        let set = async { (Box::pin(set).await, clock::now(), started.elapsed()) };
+        let is_container = change.method.guest() == GuestKind::Lxc;
         // The shared data take the change only if the guest has a baseline. Under a lock, the update of the file stores that.
-        let store_baseline = async {
-            if live.is_lasting {
-                let _ = self.prepare(&change, &reports).await;
-            }
+        let authorize = async {
+            (live.is_lasting || is_container) && self.prepare(&change, &reports).await.is_ok()
         };
-        let ((outcome, now), ()) = tokio::join!(Box::pin(set), store_baseline);
+        let (((outcome, now), at, took), is_authorized) = tokio::join!(set, authorize);
+        // If the file cannot be written at once, a later decision updates it.
+        if is_container
+            && is_authorized
+            && outcome.moved()
+            && let Err(why) = self
+                .lxc
+                .write_memory(live.vm, live.size, Duration::ZERO)
+                .await
+        {
+            tracing::debug!(
+                "CT {}: its configuration does not have the new memory yet: {why}",
+                live.vm
+            );
+        }
         let report = if change.grows() && !live.is_lasting {
             ExecutorUpdate::Returned
         } else {
@@ -66,8 +80,8 @@ impl Executor {
             change,
             outcome,
             now,
-            at: clock::now(),
-            took: started.elapsed(),
+            at,
+            took,
         };
         // Sending fails only while the daemon stops.
         let _ = reports.send(report(Box::new(done)));
@@ -224,12 +238,18 @@ impl Executor {
         };
         set(size, config).await?;
 
-        // A command changes the guest only while it has the guest's lock. So one that is killed now has done all or nothing.
-        if let Ok(_lock) = lock_guest(&self.layout, method.guest(), vm, LOCK_TIMEOUT).await {
+        let kill_commands = async {
             floor
                 .enforced
                 .send_modify(|least| *least = size.max(*least));
             let _ = timeout(POLL_INTERVAL, floor.enforced.closed()).await;
+        };
+        if method.guest() == GuestKind::Lxc {
+            // A `pct` that waits for the lock gets it before the agent, and its lower limit would kill a process at once.
+            kill_commands.await;
+        } else if let Ok(_lock) = lock_guest(&self.layout, method.guest(), vm, LOCK_TIMEOUT).await {
+            // A command changes the guest only while it has the guest's lock. So one that is killed now has done all or nothing.
+            kill_commands.await;
         }
         // An earlier command may have set less. An admin or a release may have set more, which the guest must keep.
         let (layout, node) = (self.layout.clone(), self.node.clone());
@@ -263,8 +283,10 @@ impl Executor {
         let setter = self.setter(kind);
         let floor = setter.floors.hold(vm);
         let record = async {
-            let checked = setter.check_lines(vm).await;
-            checked.map_err(OutcomeCause::from_error)?;
+            if kind == GuestKind::Qemu {
+                let checked = setter.check_lines(vm).await;
+                checked.map_err(OutcomeCause::from_error)?;
+            }
             // The guest can have been released.
             let config = self.config(vm).await?;
             if config.tags != tags {
@@ -283,11 +305,17 @@ impl Executor {
                     setter.update_line(vm, Occasion::AfterCommand).await;
                     return Ok(());
                 }
-                FileUpdate::Size(method, size) => {
-                    let position = match kind {
-                        GuestKind::Qemu => self.qemu.read(vm, method).await,
-                        GuestKind::Lxc => self.lxc.read(vm, method).await,
+                FileUpdate::Size(Method::Limit, size) => {
+                    return match self.lxc.write_memory(vm, size, POLL_INTERVAL).await {
+                        // Another command has the lock, so the next decision tries again.
+                        Err(OutcomeCause::NotLocked(_, why)) if *why == OutcomeCause::LockInUse => {
+                            Ok(())
+                        }
+                        written => written,
                     };
+                }
+                FileUpdate::Size(method, size) => {
+                    let position = self.qemu.read(vm, method).await;
                     if configured_size(&authorization.config) == size
                         || position.get() != Some(Amount::Memory(size))
                     {
@@ -303,14 +331,7 @@ impl Executor {
                     )
                 }
             };
-            let ran = match (kind, update) {
-                (GuestKind::Lxc, FileUpdate::Size(_, size)) => {
-                    self.lxc
-                        .set_memory(vm, size, self.lxc.configured(vm).await)
-                        .await
-                }
-                _ => CommandResult::from_set(setter.set(vm, &option).await),
-            };
+            let ran = CommandResult::from_set(setter.set(vm, &option).await);
             // `qm` has set the target too. A higher one has ended the command, and a lower one must be set again.
             let newest = floor.target.lock().await;
             if let (Some(size), FileUpdate::Size(..)) = (newest.lowered, update) {

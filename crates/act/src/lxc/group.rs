@@ -100,16 +100,11 @@ impl Group {
             .unwrap_or(false)
     }
 
-    /// Whether the present size is known to be `size`.
-    pub(crate) async fn has_limit(&self, size: Mib) -> bool {
-        matches!(self.memory_limit().await, Ok(Some(limit)) if limit == size)
-    }
-
-    /// Sets the limits unless the container has more, as after an edit by an admin. Only a watched shrink lowers a limit.
-    pub(super) async fn raise_limits(&self, limit: Mib) -> io::Result<()> {
+    /// Sets the size `limit` and the `hard` limit, unless the container has more, as after an edit by an admin. Only a watched shrink lowers a limit.
+    pub(super) async fn raise_limits(&self, limit: Mib, hard: Mib) -> io::Result<()> {
         match self.has_more_than(limit).await {
             true => Ok(()),
-            false => self.raise(move |files| files.set_limits(limit)).await,
+            false => self.raise(move |files| files.set_limits(limit, hard)).await,
         }
     }
 

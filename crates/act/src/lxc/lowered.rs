@@ -19,6 +19,9 @@ const NOTE_BYTES: u64 = 4096;
 #[derive(Serialize, Deserialize)]
 struct Note {
     had_soft_limit: bool,
+    /// The size to restore. Without it, that is the hard limit, which can include a gap.
+    #[serde(default)]
+    size: Option<Mib>,
 }
 
 impl Stored for Note {
@@ -55,7 +58,8 @@ impl Lxc {
                     continue;
                 }
             };
-            if let Err(e) = restore_soft_limit(&self.group(vm).files, had_soft_limit, None) {
+            let size = Note::decode(&note).ok().and_then(|note| note.size);
+            if let Err(e) = restore_soft_limit(&self.group(vm).files, had_soft_limit, size) {
                 tracing::warn!(
                     "CT {vm}: the agent cannot restore the soft memory limit after an interrupted shrink: {e}"
                 );
@@ -64,10 +68,14 @@ impl Lxc {
         }
     }
 
-    /// Stores on disk that the soft limit of `vm` is about to be lowered, and whether it had one.
-    pub(super) fn note_lowered(&self, vm: VmId, had_soft_limit: bool) -> io::Result<()> {
+    /// Stores on disk that the soft limit of `vm` is about to be lowered, whether it had one, and the `size` that the container gets after a kill.
+    pub(super) fn note_lowered(&self, vm: VmId, had_soft_limit: bool, size: Mib) -> io::Result<()> {
         check_format(&self.lowered(vm), Format::Lowered).map_err(io::Error::other)?;
-        let note = Note { had_soft_limit }.encode()?;
+        let note = Note {
+            had_soft_limit,
+            size: Some(size),
+        }
+        .encode()?;
         // A power failure also ends the container and its limits, so the note need not reach the disk.
         let how = WriteOptions {
             mode: Some(0o640),
@@ -125,6 +133,7 @@ mod tests {
         for had in [true, false] {
             let note = Note {
                 had_soft_limit: had,
+                size: None,
             }
             .encode()
             .unwrap();

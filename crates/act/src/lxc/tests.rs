@@ -53,8 +53,9 @@ async fn a_scale_up_never_lowers_a_limit_that_an_admin_has_raised() {
     std::fs::create_dir_all(&directory).unwrap();
     std::fs::write(directory.join("memory.high"), "max\n").unwrap();
     for (has, expected) in [(1, 2), (4, 4)] {
-        group.files.set_limits(Mib::gib(has)).unwrap();
-        group.raise_limits(Mib::gib(2)).await.unwrap();
-        assert!(group.has_limit(Mib::gib(expected)).await, "from {has} GiB");
+        group.files.set_hard_limit(Mib::gib(has)).unwrap();
+        group.raise_limits(Mib::gib(2), Mib::gib(3)).await.unwrap();
+        let size = group.memory_limit().await.unwrap();
+        assert_eq!(size, Some(Mib::gib(expected)), "from {has} GiB");
     }
 }

@@ -1,13 +1,17 @@
-//! Keeps the line in a guest's configuration file up to date.
+//! Keeps the line in a guest's configuration file up to date, and raises the `memory` in the file of a container.
 //!
 //! The line is written before a command, with the values before and after it, and again after the command. So a copy
 //! finds the configured options at each instant, also if the agent is killed in between.
 
 use super::{baseline_of_copy, line, placement, restore_command_from_notes, unknown_line};
-use crate::authorization::{Denied, config_digest, is_verbatim, read_config_text, unlocked_config};
+use crate::authorization::{
+    Denied, config_digest, is_verbatim, read_config_text, record_intent, unlocked_config,
+    unlocked_config_with_text,
+};
+use crate::edits::Edit;
 use crate::facts::VmFacts;
 use crate::files::{SharedFiles, config_path, container_path};
-use vm_autoscale_model::{GuestKind, Moment, NodeName, OutcomeCause, SizeOption, VmId};
+use vm_autoscale_model::{GuestKind, Mib, Moment, NodeName, OutcomeCause, SizeOption, VmId};
 use vm_autoscale_pve::{VmConfig, read_notes};
 
 /// The moment at which the agent writes the configuration file.
@@ -76,7 +80,53 @@ impl Rewrite {
         }))
     }
 
-    /// Replaces the file. The caller has held the guest's lock since [`Self::plan`].
+    /// Stores the intent to raise `memory` of the container `vm` to `size`, and returns the change that writes it together with
+    /// the line. Unlike `pct set`, this leaves the control group alone. `is_wanted` is the setting `record_in_notes`.
+    ///
+    /// The edits of other options that the intent has added to the baseline are returned too. The result is `None` if the file has
+    /// as much, if the container has no baseline, or if an admin's `memory` is pending or has not been reported yet.
+    ///
+    /// # Errors
+    /// The files cannot be read, the intent cannot be stored, or the container has a lock.
+    pub fn raise_memory(
+        files: &impl SharedFiles,
+        (node, vm): (&NodeName, VmId),
+        size: Mib,
+        is_wanted: bool,
+        now: Moment,
+    ) -> Result<Option<(Self, Vec<Edit>)>, Denied> {
+        let option = SizeOption::Memory.name();
+        let (config, before) = unlocked_config_with_text(files, node, vm)?;
+        if config.memory >= size || config.is_pending(option) {
+            return Ok(None);
+        }
+        if !is_verbatim(&before) {
+            return Err(Denied::State(
+                "the configuration is not valid UTF-8".to_owned().into(),
+            ));
+        }
+        let read_facts = || VmFacts::find(files, node, vm, &before);
+        let Some(mut facts) = read_facts()? else {
+            return Ok(None);
+        };
+        let edits = facts.accept(&before, now);
+        if edits.iter().any(|edit| edit.option == SizeOption::Memory) {
+            return Ok(None);
+        }
+
+        let intent = record_intent(files, node, vm, &[(option, size.0.to_string())], now)?;
+        let facts = read_facts()?.unwrap_or(facts);
+        let raised = VmConfig::text_with(&before, option, size.0);
+        let rewrite = Self {
+            after: text_for(facts, &raised, &Occasion::AfterCommand, is_wanted, now),
+            before,
+            path: container_path(node, vm),
+            node: node.clone(),
+        };
+        Ok(Some((rewrite, intent.edits)))
+    }
+
+    /// Replaces the file. The caller has held the guest's lock since it got this change.
     ///
     /// # Errors
     /// [`Denied`]: the file is unchanged.

@@ -35,7 +35,7 @@ pub(crate) fn known_configured_size(
 
 /// Checks the obstacles to a size above the configured one. The maximum can be a percentage of the configured size, so that must be
 /// known, and so must a pause.
-pub(super) fn check_growth(vm: &VmView, snapshot: &Snapshot) -> Result<(), Reason> {
+pub(crate) fn check_growth(vm: &VmView, snapshot: &Snapshot) -> Result<(), Reason> {
     if let Reading::Unknown(why) = &snapshot.cluster.quorate {
         return Err(Reason::Unmeasured {
             why: Missing::Quorum(why.clone()),

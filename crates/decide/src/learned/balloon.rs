@@ -401,11 +401,12 @@ impl BalloonState {
     }
 
     /// Whether the size has been at rest for so long that the file may get it. `is_edited` tells of a recent edit by hand.
-    pub(crate) fn is_settled(&self, is_edited: bool, now: Moment) -> bool {
+    pub(crate) fn is_settled(&self, vm: &VmView, is_edited: bool, now: Moment) -> bool {
         let is_at_target =
             self.seen.map(|seen| seen.size) == self.target.as_ref().map(|target| target.size);
         if is_at_target && self.set_by() == SetBy::Agent {
-            self.rested(now) >= FILE_FOLLOWS_AFTER
+            // The file of a container is written without a command, which the next scale-up could overtake.
+            vm.kind() == GuestKind::Lxc || self.rested(now) >= FILE_FOLLOWS_AFTER
         } else {
             self.rested(now) >= FILE_FOLLOWS_UNKNOWN_AFTER && !is_edited
         }

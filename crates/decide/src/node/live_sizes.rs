@@ -2,7 +2,8 @@
 //! which shrinks must stop, and which files must follow.
 //!
 //! The agent sets these sizes without `qm` or `pct`. Reclaimed memory leaves no trace in the file. A lasting size, such as one above
-//! the configured size or one of `shrink: always`, is written there as soon as nothing blocks a command.
+//! the configured size or one of `shrink: always`, is written there as soon as nothing blocks a command. The file of a
+//! container gets its size with each scale-up, so it lags only if it could not be written then.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use vm_autoscale_model::{
 
 use super::memory::NodeMemory;
 use crate::gates;
-use crate::guest::live::{is_running_out, known_configured_size, memory_method, needs_more};
+use crate::guest::live::{known_configured_size, memory_method, needs_more};
 use crate::guest::methods::{UsableMethod, usable_method};
 use crate::guest::proposal::Proposal;
 use crate::learned::{Learned, ResourceLearned, size_at_start};
@@ -85,7 +86,7 @@ pub(crate) fn live_sizes(
         } else {
             guest
                 .file_update()
-                .filter(|_| own.is_empty() && state.balloon.is_settled(is_edited, now))
+                .filter(|_| own.is_empty() && state.balloon.is_settled(vm, is_edited, now))
         };
         let Some(update) = update
             .filter(|_| vm.running_changes.is_empty() && gates::blocked(vm, snapshot).is_none())
@@ -204,10 +205,9 @@ impl Guest<'_> {
         let is_lasting = self.state.balloon.is_lasting();
         let may_rise = is_within || is_lasting || is_unknown;
         if vm.kind() == GuestKind::Lxc {
-            // `pct set` makes the size the hard limit for a moment, so the kernel can kill a program that has reached it by then.
-            let is_at_risk =
-                method.allocation < self.configured && is_running_out(vm, method, self.state);
-            return (in_file < size && may_rise && !is_at_risk).then_some(present);
+            // A pending `memory` is the admin's size for the next start.
+            let is_pending = vm.pending.iter().any(|option| option == "memory");
+            return (in_file < size && may_rise && !is_pending).then_some(present);
         }
         // A guest has all its memory until its balloon driver runs, which also sends the statistics.
         proposal.verdict.wanted?;

@@ -7,6 +7,7 @@ mod capacity;
 pub(crate) mod cpu_capacity;
 mod division;
 pub(crate) mod full_node;
+pub(crate) mod gaps;
 pub(crate) mod live_sizes;
 pub(crate) mod memory;
 pub(crate) mod memory_rule;

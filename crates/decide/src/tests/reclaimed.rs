@@ -350,15 +350,9 @@ fn updates_file_of_container(needs: &[u64], pressure: bool) -> bool {
 }
 
 #[test]
-fn the_file_of_a_reduced_container_is_not_written_while_it_is_throttled() {
-    assert!(updates_file_of_container(&[700], false));
-    assert!(!updates_file_of_container(&[700], true));
-}
-
-#[test]
-fn the_file_of_a_reduced_container_is_not_written_while_its_need_nears_the_size() {
-    assert!(!updates_file_of_container(&[510, 605, 700], false));
-    assert!(updates_file_of_container(&[510, 605, 700, 700], false));
+fn the_file_of_a_reduced_container_is_written_also_while_it_is_throttled_or_rises() {
+    assert!(updates_file_of_container(&[700], true));
+    assert!(updates_file_of_container(&[510, 605, 700], false));
 }
 
 #[test]

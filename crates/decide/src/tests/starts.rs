@@ -92,6 +92,7 @@ fn squeezed(at: Option<Moment>) -> Option<ContainerView> {
     Some(ContainerView {
         squeezed: at,
         growth_capacity: Mib(64),
+        ..ContainerView::default()
     })
 }
 

@@ -27,6 +27,10 @@ fn pressure_events(change: impl FnOnce(&mut ContainerMemory)) -> ContainerPressu
         watched.squeezed.is_some(),
         pressure_events.under_pressure || pressure_events.at_limit
     );
+    assert_eq!(
+        watched.under_pressure.is_some(),
+        pressure_events.under_pressure
+    );
     pressure_events
 }
 
@@ -277,4 +281,22 @@ fn on_a_busy_node_the_pressure_shows_that_at_least_one_thread_waits() {
     let one_thread = Some(Cores::milli(750));
     assert_eq!(waiting_under("max 100000\n", 0), (one_thread, true));
     assert_eq!(waiting_under("800000 100000\n", 0).0, one_thread);
+}
+
+#[test]
+fn each_kill_at_the_limit_counts_once_and_no_other_kill_does() {
+    let mut kills = None;
+    for (ooms, all, at_limit, what) in [
+        (34_680, 1, 1, "before the first reading"),
+        (34_680, 3, 1, "in a nested group"),
+        (34_682, 4, 2, "two events for one kill"),
+        (34_683, 4, 2, "an event, read before its kill"),
+        (34_683, 5, 3, "that kill"),
+        (34_683, 6, 3, "by the node"),
+        (2, 1, 1, "after a restart"),
+    ] {
+        let next = Kills::after(kills, ooms, all);
+        assert_eq!(next.at_limit, at_limit, "{what}");
+        kills = Some(next);
+    }
 }

@@ -33,6 +33,15 @@ impl ContainerOptions {
             .map(String::as_str)
             .find(|key| names.contains(key))
     }
+
+    /// Whether a raw line sets a memory limit.
+    pub fn has_raw_memory_limit(&self) -> bool {
+        self.raw_line(&Self::MEMORY_LIMITS).is_some()
+    }
+
+    /// The keys of the raw lines that override `memory`.
+    pub(crate) const MEMORY_LIMITS: [&str; 2] =
+        ["lxc.cgroup2.memory.max", "lxc.cgroup2.memory.high"];
 }
 
 /// Whether `text` is the configuration file of a container. Each container has `rootfs`, which cannot be deleted

@@ -48,7 +48,9 @@ fn a_vcpu_that_the_guest_has_not_started_is_a_partial_change_also_during_a_boot(
 
 #[test]
 fn a_container_whose_readings_are_all_late_grows_after_a_kill() {
-    let node = Node::with_containers([Ct::new(200).set("memory", 1024).uses(0.1, 200.0)]);
+    // Below a soft limit, the program would wait and not be killed.
+    let container = Ct::new(200).set("memory", 1024).without_soft_limit();
+    let node = Node::with_containers([container.uses(0.1, 200.0)]);
     node.write_config(&format!("{QUICK}    memory: {{max: 4GiB}}\n"));
     let daemon = node.daemon_where([
         ("LD_PRELOAD", library("slow_files", node.root())),

@@ -122,8 +122,8 @@ fn limits(node: &Node) -> (f64, f64) {
 /// Lets a program take nearly the configured size at once.
 fn rise(node: &Node) {
     node.load_ct(200, |load| load.memory_mib = Curve::Constant(2000.0));
-    eventually("the program has its memory", || {
-        node.ct(200).kept_mib > 2000.0
+    eventually("the program is above the reduced size", || {
+        node.ct(200).kept_mib > 1856.0
     });
 }
 

@@ -11,18 +11,16 @@ fn await_faults(node: &Node, count: usize) {
     });
 }
 
-/// A container that its owner gave 2 GiB, and the agent 3 GiB, while `pct` has these `faults`.
-fn growing_container(faults: &str) -> (Node, Daemon) {
-    let node = Node::with_containers([Ct::new(200).set("memory", 2048).uses(0.2, 300.0)]);
-    node.faults(faults);
+/// An agent that gives the container of `node` 3 GiB.
+fn grow_container(node: &Node) -> Daemon {
     node.write_config(&memory("{min: 3GiB, max: 8GiB}"));
-    let daemon = node.daemon();
-    (node, daemon)
+    node.daemon()
 }
 
 #[test]
 fn a_release_stops_at_the_memory_that_an_admin_sets_between_its_steps() {
-    let (node, daemon) = growing_container("");
+    let node = Node::with_containers([Ct::new(200).uses(0.2, 300.0)]);
+    let daemon = grow_container(&node);
     eventually("the file has followed", || {
         node.ct_conf(200).contains("memory: 3072\n")
     });
@@ -112,11 +110,11 @@ fn the_second_change_of_apply_keeps_a_size_that_an_admin_sets_during_the_first()
 
 #[test]
 fn a_late_write_of_the_agent_does_not_become_the_configured_memory() {
-    let (node, daemon) = growing_container(
-        "- {command: pct, args: --memory 3072, do: delay, seconds: 20, times: 1}\n",
-    );
-    await_faults(&node, 1);
-    // The agent compares the configuration with the baseline until this edit has settled, which is during the late write.
+    let node = Node::with_containers([Ct::new(200).set("lock", "backup").uses(0.2, 300.0)]);
+    let daemon = grow_container(&node);
+    applied(&daemon, 200, "memory");
+    node.pct(["unlock", "200"]).succeeded();
+    // The agent compares the configuration with the baseline until this edit has settled, which includes the late write.
     // The new notes leave no capacity for the agent's line, which would also name the author of the value.
     let notes = "x".repeat(8190);
     node.pct(["set", "200", "--cpulimit", "1.5", "--description", &notes])

@@ -98,10 +98,10 @@ fn got(node: &Node, id: u32) -> Got {
         let ct = node.ct(id);
         return Got {
             cores: ct.cpus.into(),
-            memory: ct.hard_mib as u64,
+            memory: ct.memory_mib as u64,
             // A container that touches its limit keeps its memory for ten minutes.
-            usable: if ct.hard_mib < 8192.0 {
-                ct.hard_mib * 0.92
+            usable: if ct.memory_mib < 8192.0 {
+                ct.memory_mib * 0.92
             } else {
                 2048.0
             },

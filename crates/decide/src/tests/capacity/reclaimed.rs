@@ -46,10 +46,7 @@ fn container(id: u32, limit: u32, used: f64) -> VmView {
         fixture::now(Amount::vcpus(1), Amount::vcpus(8)),
     )]
     .into();
-    container.container = Some(ContainerView {
-        squeezed: None,
-        growth_capacity: Mib::ZERO,
-    });
+    container.container = Some(ContainerView::default());
     container.cpu.vcpus = Reading::known(8, NOW, Source::Cgroup);
     container.cpu.limit = Reading::known(Some(Cores::whole(limit)), NOW, Source::Cgroup);
     container.cpu.usage = cpu_usage(used);

@@ -7,8 +7,9 @@ use vm_autoscale_cluster::{
 };
 use vm_autoscale_model::ticks::{Runner, VirtualSlots};
 use vm_autoscale_model::{
-    Amount, ByHand, Change, ChangeResult, Cores, FileUpdate, LiveSize, Method, Mib, Outcome,
-    OutcomeCause, Reading, Reason, Reclaimed, RunningChange, Source, VmId, VmName,
+    Amount, ByHand, Change, ChangeResult, ContainerLimits, Cores, FileUpdate, LiveSize, Method,
+    Mib, Outcome, OutcomeCause, Reading, Reason, Reclaimed, RunningChange, Snapshot, Source, VmId,
+    VmName,
 };
 
 use super::span;
@@ -24,6 +25,8 @@ const RECORDS_AGAIN: u32 = 60;
 const SETTLES: u32 = 10;
 /// The seconds for which a container is watched under a lower soft limit, and then under the lower hard limit.
 const WATCH: u32 = 2;
+/// The MiB that a lower hard limit must leave to a container.
+const LEAST_FREE: i64 = 8;
 
 /// The step of a change that ends at the second `Task::until`.
 #[derive(Debug)]
@@ -78,6 +81,10 @@ pub(super) struct Executor {
     checked: BTreeMap<u32, String>,
     /// The second of each guest's last failure to write returned memory.
     unrecorded: BTreeMap<VmId, u32>,
+    /// See [`Reclaimed::gaps`].
+    gaps: BTreeMap<VmId, Mib>,
+    /// The containers whose hard limit the agent has looked after, with their configured sizes.
+    containers: BTreeMap<VmId, Mib>,
 }
 
 impl Runner for Executor {
@@ -171,6 +178,85 @@ impl Executor {
                 self.push(&change, Purpose::Record(update), Phase::Begun);
             }
         }
+    }
+
+    /// Takes the configured sizes and the gaps of a decision.
+    pub(super) fn plan_hard_limits(&mut self, snapshot: &Snapshot, reclaimed: &Reclaimed) {
+        self.gaps.clone_from(&reclaimed.gaps);
+        // A container that has opted out only loses its gap.
+        self.containers
+            .values_mut()
+            .for_each(|configured| *configured = Mib::ZERO);
+        let containers = snapshot.vms.values().filter(|vm| vm.container.is_some());
+        self.containers
+            .extend(containers.map(|vm| (vm.id, vm.configured_options.memory)));
+    }
+
+    /// Gives the containers their hard limits. A paused agent only closes gaps, and finishes its changes.
+    pub(super) fn keep_hard_limits(&self, world: &mut World<'_>) {
+        for (&id, &configured) in &self.containers {
+            let may_raise = !world.has(Trouble::Pause) || self.is_changing(id);
+            let vm = world.vm_mut(id.get());
+            let Some(container) = &mut vm.container else {
+                continue;
+            };
+            let limits = ContainerLimits {
+                size: Mib(container.limit as u64),
+                hard: Mib(container.hard_limit as u64),
+                in_file: vm.config.memory,
+                configured,
+            };
+            let is_allowed = |next: &Mib| {
+                if *next > limits.hard {
+                    may_raise
+                } else {
+                    container.programs.size() + LEAST_FREE <= next.0 as i64
+                }
+            };
+            if let Some(next) = limits
+                .next_hard_limit(self.gaps.get(&id).copied())
+                .filter(is_allowed)
+            {
+                container.hard_limit = next.0 as i64;
+            }
+        }
+    }
+
+    /// Raises the limits of a container to `size`, and then `memory` in its file.
+    fn grow_container(&mut self, world: &mut World<'_>, id: VmId, size: Mib) {
+        let vm = world.vm_mut(id.get());
+        if let Some(container) = &mut vm.container {
+            container.raise_limits(
+                size.max(vm.config.memory).0 as i64,
+                self.gaps.get(&id).copied(),
+            );
+            self.write_memory(world, id, size).ok();
+        }
+    }
+
+    /// Raises `memory` in the file of a container to the `size` that it has, without `pct`.
+    fn write_memory(&mut self, world: &mut World<'_>, vm: VmId, size: Mib) -> Result<(), String> {
+        let (id, now) = (vm.get(), moment(world.now));
+        if world.has(Trouble::Pause) {
+            return Err("paused".to_owned());
+        }
+        authorize(&world.files, &node(), vm, now).map_err(|why| why.to_string())?;
+        let container = world.vm(id).container.as_ref();
+        if container.is_none_or(|container| container.limit < size.0 as i64) {
+            return Ok(());
+        }
+        let rewrite = Rewrite::raise_memory(&world.files, (&node(), vm), size, true, now);
+        if let Some((rewrite, edits)) = rewrite.map_err(|why| why.to_string())? {
+            self.edits
+                .extend(edits.into_iter().filter_map(|edit| edit.by_hand(vm, true)));
+            rewrite.write(&world.files).map_err(|why| why.to_string())?;
+            world.read_config(id);
+            let vm = world.vm_mut(id);
+            if size.0 as i64 != vm.configured_size {
+                vm.agents_sizes.push(size.0 as i64);
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -279,16 +365,27 @@ impl Executor {
                 if is_harmed(world, change, task.begun) =>
             {
                 if matches!(task.phase, Phase::TriesHardLimit) {
-                    let before = [("memory", Some(change.from.value().to_string()))];
-                    raise(world, change.vm, change.from.value() as i64);
-                    self.record_intent(world, id, &before).ok();
-                    self.run_qm(world, id, &before).ok();
+                    self.grow_container(world, change.vm, Mib::from_f64(change.from.value()));
                 }
                 return Err(Outcome::Undone(OutcomeCause::Stalled));
             }
             _ if now < task.until => return Ok(()),
             Phase::TriesHardLimit => (Phase::Settles, now),
             Phase::Overtaken => return Err(Outcome::Skipped(OutcomeCause::Overtaken)),
+            Phase::SetsLive if change.method == Method::Limit => {
+                self.grow_container(world, change.vm, Mib::from_f64(change.to.value()));
+                (Phase::Settles, now + SETTLES)
+            }
+            Phase::Begun
+                if matches!(
+                    task.purpose,
+                    Purpose::Record(FileUpdate::Size(Method::Limit, _))
+                ) =>
+            {
+                self.write_memory(world, change.vm, Mib::from_f64(change.to.value()))
+                    .map_err(skipped)?;
+                return Err(Outcome::Applied);
+            }
             Phase::SetsLive => {
                 if task.is_lasting {
                     authorize(&world.files, &node(), change.vm, moment(now)).ok();
@@ -418,12 +515,9 @@ fn restore_soft_limit(world: &mut World<'_>, vm: VmId) {
     }
 }
 
-/// Raises the target of a balloon through QEMU's monitor, or the limits of a container in its control group.
+/// Raises the target of a balloon through QEMU's monitor.
 pub(super) fn raise(world: &mut World<'_>, vm: VmId, size: i64) {
     let vm = world.vm_mut(vm.get());
-    if let Some(container) = &mut vm.container {
-        container.set_limits(size.max(vm.config.memory.0 as i64).max(container.limit));
-    }
     if let Some(qemu) = vm.qemu.as_mut().filter(|qemu| qemu.actual <= size) {
         qemu.set_balloon(size);
     }

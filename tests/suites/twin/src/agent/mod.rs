@@ -15,8 +15,7 @@ use vm_autoscale_decide::{Learned, plan};
 use vm_autoscale_model::ticks::{Runner, Schedule};
 use vm_autoscale_model::{
     Actor, Amount, Candidate, ChangeResult, ClusterFindings, CpuMethod, Hold, MemoryAccount,
-    MemoryMethod, Method, Mib, Mode, Pause, Percentage, PolicyKind, Resource, Settings, Shrink,
-    VmSettings,
+    MemoryMethod, Mib, Mode, Pause, Percentage, PolicyKind, Resource, Settings, Shrink, VmSettings,
 };
 use vm_autoscale_observe::Readings;
 use vm_autoscale_plans::{
@@ -80,8 +79,6 @@ struct Process {
     warnings: BTreeMap<u32, (String, bool)>,
     /// The number of rounds, and the findings of the last one.
     rounds: (u32, ClusterFindings),
-    /// The configured memory of each guest whose limit the agent had set at the last decision.
-    hard_limits: Vec<(u32, i64)>,
 }
 
 impl Process {
@@ -292,7 +289,6 @@ impl Agent {
             next_starts: BTreeMap::new(),
             warnings: BTreeMap::new(),
             rounds: Default::default(),
-            hard_limits: Vec::new(),
         });
         let mut ended = process.executor.advance(world);
         ended
@@ -313,12 +309,7 @@ impl Agent {
         if !process.executor.is_idle() {
             self.last_change = now;
         }
-        for (id, size) in &process.hard_limits {
-            let acts = !world.has(Trouble::Pause) || process.executor.is_changing(vm_id(*id));
-            if let Some(container) = world.vm_mut(*id).container.as_mut().filter(|_| acts) {
-                container.hard_limit = container.hard_limit.max(*size);
-            }
-        }
+        process.executor.keep_hard_limits(world);
         self.process = Some(process);
         for done in &ended {
             judge.record_change(world, done);
@@ -363,13 +354,10 @@ impl Agent {
             );
         }
         let snapshot = readings.assemble(findings);
-        let limited = snapshot.vms.values().filter(|vm| {
-            vm.set_by_agent.contains(&Method::Limit) || !vm.running_changes.is_empty()
-        });
-        process.hard_limits = limited
-            .map(|vm| (vm.id.get(), vm.configured_options.memory.0 as i64))
-            .collect();
         let mut plan = plan(&snapshot, &mut self.learned, &self.settings, snapshot.at);
+        process
+            .executor
+            .plan_hard_limits(&snapshot, &plan.reclaimed);
         process.account = Some((now, plan.account.clone().map_err(|why| why.to_string())));
         process
             .schedule

@@ -1,8 +1,9 @@
 //! A running container without swap, second by second.
 //!
 //! At its soft limit, the kernel drops the page cache of the container, and then throttles a program that allocates. That
-//! program creeps on to the hard limit, where it is killed. If the soft limit is far below the hard one, it only waits.
+//! program creeps on to the hard limit, where it is killed. If the soft limit is far below the hard one, that takes minutes.
 
+use vm_autoscale_model::{ContainerLimits, Mib};
 use vm_autoscale_pve::VmConfig;
 
 use super::Load;
@@ -12,6 +13,9 @@ use crate::day::{Guest, System};
 /// The seconds for which a program with ordinary pages waits before it is killed, as recorded with Node.js. One with huge
 /// pages was killed after 86 ms.
 const STALLS: u32 = 10;
+
+/// The MiB by which a waiting program creeps on in a second: one huge page in two.
+const CREEPS: i64 = 1;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Container {
@@ -54,6 +58,14 @@ impl Container {
         (self.limit, self.hard_limit, self.soft_limit) = (size, size, size);
     }
 
+    /// The agent's write of a larger `size`, which lowers no limit. `maximum` is the end of the container's gap.
+    pub(crate) fn raise_limits(&mut self, size: i64, maximum: Option<Mib>) {
+        let size = size.max(self.limit);
+        let hard = ContainerLimits::with_gap(Mib(size as u64), maximum).0 as i64;
+        (self.limit, self.soft_limit) = (size, size);
+        self.hard_limit = self.hard_limit.max(hard);
+    }
+
     /// Simulates the second `now`. Returns the victim of the OOM killer, and the memory that the container needed.
     pub(super) fn step(&mut self, guest: &Guest, now: u32, load: Load) -> Option<(Victim, i64)> {
         let had = self.programs.size();
@@ -68,8 +80,11 @@ impl Container {
                 == System::Container {
                     has_huge_pages: true,
                 };
+            // A program with huge pages is held only 3 % above the soft limit, as recorded.
+            let gap = self.hard_limit - self.soft_limit;
+            let is_held = gap * 100 > self.soft_limit * 3;
             let has_crept =
-                self.soft_limit == self.hard_limit && (is_sudden || self.stalled > STALLS);
+                is_sudden && !is_held || i64::from(self.stalled) > i64::from(STALLS) + gap / CREEPS;
             if has_crept || self.programs.size() > self.hard_limit {
                 self.kills += 1;
                 victim = Some((self.programs.kill(), need));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use vm_autoscale_methods::method_states;
 use vm_autoscale_model::{
     Capabilities, CapabilityCause, ContainerView, Cores, MemoryNeed, Mib, Percent, Power, Reading,
-    Source, VmView,
+    Source, VmView, gap_above,
 };
 use vm_autoscale_observe::ContainerReadings;
 use vm_autoscale_pve::container_capabilities;
@@ -25,7 +25,10 @@ pub(super) struct Watch {
 /// The memory that the node keeps for a container that grows before the agent reacts (`ContainerCgroup::growth_capacity`).
 pub(super) fn sudden_growth(container: &Container) -> Mib {
     let occupied = container.programs.size();
-    mib((occupied / 10).max(64).min(container.limit - occupied))
+    let size = mib(container.limit);
+    let hard = mib(container.hard_limit).min(size + gap_above(size));
+    let gap = hard.saturating_sub(size.max(mib(occupied)));
+    mib((occupied / 10).max(64).min(container.limit - occupied)) + gap
 }
 
 impl Watch {
@@ -70,6 +73,8 @@ impl Watch {
         (memory.killed, memory.offline) = (Some(container.kills), None);
         view.container = Some(ContainerView {
             squeezed: container.squeezed_at.map(moment),
+            under_pressure: container.pressed_at.map(moment),
+            hard_limit: Some(mib(container.hard_limit)),
             growth_capacity: sudden_growth(container),
         });
 
