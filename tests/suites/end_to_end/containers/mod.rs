@@ -1,5 +1,6 @@
 //! Tests of containers on a simulated node. The table of containers in tests/suites/end_to_end/guests.md names these tests.
 
+mod growth;
 mod memory_limit;
 
 use std::collections::BTreeSet;
