@@ -17,8 +17,8 @@ mod terms;
 use std::collections::BTreeMap;
 
 use vm_autoscale_model::{
-    HostLimits, MemoryAccount, MemoryDemand, Method, Mib, Missing, Moment, Reading, ReclaimCause,
-    Resource, Size, Snapshot, VmId, VmView,
+    ContainerView, HostLimits, MemoryAccount, MemoryDemand, Method, Mib, Missing, Moment, Reading,
+    ReclaimCause, Resource, Size, Snapshot, VmId, VmView,
 };
 
 use crate::guest::NodePressure;
@@ -110,7 +110,8 @@ struct Managed {
 }
 
 impl Managed {
-    fn add_container(&mut self, vm: &VmView, sudden_growth: Size) {
+    fn add_container(&mut self, vm: &VmView, container: &ContainerView) {
+        let sudden_growth = Size::from(container.growth_capacity);
         let growth = pending_growth(vm, Resource::Memory);
         let limit = Size::from(vm.memory.ceiling.get().unwrap_or(vm.memory.configured)) + growth;
         let configured = Size::from(vm.configured_options.memory);
@@ -118,7 +119,8 @@ impl Managed {
         self.untouched += sudden_growth;
         if let Some(occupied) = vm.memory.resident.get().filter(|_| limit > configured) {
             let used = Size::from(occupied) + sudden_growth;
-            self.untouched += (limit - used).max(Size::ZERO);
+            let hard = limit.max(container.hard_limit.unwrap_or_default().into());
+            self.untouched += (hard - used).max(Size::ZERO);
             self.above_configured += (limit - used).max(Size::ZERO);
             self.below_configured -= limit - used.min(configured);
             self.being_freed += pending_release(vm, Resource::Memory);
@@ -169,7 +171,7 @@ impl Managed {
         let mut sum = Self::default();
         for vm in running(snapshot) {
             match &vm.container {
-                Some(container) => sum.add_container(vm, container.growth_capacity.into()),
+                Some(container) => sum.add_container(vm, container),
                 // A VM with an unreadable configuration counts with those that are not managed.
                 None if vm.unreadable.is_some() => {}
                 None => sum.add_vm(vm, &learned.state(vm.id, Resource::Memory).balloon, now),
