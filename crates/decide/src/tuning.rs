@@ -45,8 +45,8 @@ pub(crate) const RECURS_WITHIN: Duration = Duration::from_secs(15 * 60);
 /// a program.
 pub(crate) const NEARLY_FULL: f64 = 0.9;
 pub(crate) const DROP_OF_KILL: f64 = 0.15;
-/// The same if a rise of more than [`FAST_RISE`] MiB a second would have filled the guest within this many seconds after its last reading.
-pub(crate) const UNSEEN_RISE: f64 = 2.0;
+/// The same if a rise of more than [`FAST_RISE`] MiB a second would have filled the guest within this time after its last reading.
+pub(crate) const UNSEEN_RISE: Duration = Duration::from_secs(2);
 pub(crate) const FAST_RISE: f64 = 150.0;
 /// For this long, a need that the guest has held explains a peak that the node has seen. The node reports a peak for up to 80 s.
 pub(crate) const STEADY_PEAK_COUNTS: Duration = Duration::from_secs(120);

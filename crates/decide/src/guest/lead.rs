@@ -15,7 +15,7 @@ use super::live::memory_method;
 use super::methods::UsableMethod;
 use crate::gates::margin;
 use crate::learned::ResourceLearned;
-use crate::tuning::{FASTEST_RISE, LEAD, LEAD_STEP, RECURS_WITHIN};
+use crate::tuning::{LEAD, LEAD_STEP, RECURS_WITHIN};
 use crate::usage::Usage;
 
 /// The size with which `vm` stays ahead of its need; zero if the target of its balloon is enough.
@@ -31,7 +31,7 @@ pub(super) fn size_with_lead(
     if !closes_in || needed <= method.target() || method.method != memory_method(vm) {
         return Size::ZERO;
     }
-    let step = state.rise.speed().min(FASTEST_RISE) * LEAD_STEP.as_secs_f64();
+    let step = state.rise.within(LEAD_STEP);
     needed + step.max(margin(vm, usage.least).into())
 }
 

@@ -106,7 +106,7 @@ impl Kills {
         let need = usage.need();
         // The balloon can have moved since the statistics.
         let held = self.statistics.map_or(allocation, |(_, held)| held);
-        let fills = rise.speed().0 > FAST_RISE && need + rise.speed() * UNSEEN_RISE >= held;
+        let fills = rise.speed().0 > FAST_RISE && need + rise.within(UNSEEN_RISE) >= held;
         let killed_below = std::mem::replace(
             &mut self.killed_below,
             fills.then_some(need - held * DROP_OF_KILL),

@@ -1,5 +1,7 @@
 //! Follows a use of memory from reading to reading, and measures the speed of its rise.
 
+use std::time::Duration;
+
 use crate::tuning::{FASTEST_RISE, LEAD, SMALL_STEP};
 use vm_autoscale_model::{Moment, Size};
 
@@ -39,9 +41,14 @@ impl Rise {
         self.speed
     }
 
+    /// The memory that the rise takes within `time`, if it goes on.
+    pub(crate) fn within(&self, time: Duration) -> Size {
+        self.speed.min(FASTEST_RISE) * time.as_secs_f64()
+    }
+
     /// The memory that the rise takes before the agent can react.
     pub(crate) fn lead(&self) -> Size {
-        self.speed.min(FASTEST_RISE) * LEAD.as_secs_f64()
+        self.within(LEAD)
     }
 
     /// The time of the last reading before the one of `read`.

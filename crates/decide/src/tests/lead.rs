@@ -189,3 +189,16 @@ fn a_booting_guest_keeps_what_it_uses_unless_the_node_is_below_its_reserve() {
     harness.snapshot.host.memory_available = Reading::known(Mib(1000), NOW, Source::Proc);
     assert!(!after_reboot(&mut harness, 5000).iter().any(Change::grows));
 }
+
+#[test]
+fn a_fast_peak_far_below_the_size_is_not_taken_for_an_oom_kill() {
+    let mut vm = prepared(101);
+    vm.configured_options.balloon = Some(Mib(8192));
+    vm.memory.balloon.configured = Some(Mib(8192));
+    vm.memory.balloon.actual = Reading::known(Mib(8192), NOW, Source::Qemu);
+    let mut harness = node_with([vm], 40_000);
+    // The start of a Spark job.
+    let job = [1952, 1952, 2022, 2541, 5786, 3210, 4667, 3889];
+    run(&mut harness, 101, job.into_iter().chain(steady(3756, 600)));
+    assert_eq!(size(&mut harness, 101), 8192);
+}
