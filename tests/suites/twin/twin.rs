@@ -22,7 +22,7 @@ use vm_autoscale_twin::judge::{Failure, Findings, Kind};
 use vm_autoscale_twin::summary::Summary;
 use vm_autoscale_twin::{Run, density, run, run_every_second, run_until, shortest};
 
-const DEFAULT_SEEDS: Range<u64> = 1..9;
+const DEFAULT_SEEDS: Range<u64> = 1..5;
 /// The seeds for which the bounds hold. `.ci/run` plays them.
 const BOUNDED_SEEDS: Range<u64> = 1..101;
 
