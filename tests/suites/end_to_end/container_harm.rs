@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use crate::containers::{code, guest_state, memory};
+use crate::containers::{code, memory};
 use crate::half_done::first_outcome;
 use crate::support;
 use support::command::Command;
@@ -30,9 +30,7 @@ fn just_shrunk(ct: Ct) -> (Node, Daemon) {
 fn a_program_killed_after_a_shrink_gets_its_memory_back_for_a_day() {
     let (node, daemon) = just_shrunk(Ct::new(200).without_soft_limit());
     node.load_ct(200, |load| load.memory_mib = Curve::Constant(3900.0));
-    eventually("the shrink was undone", || {
-        guest_state(&daemon, 200)["memory"]["outcome"] == "undone"
-    });
+    daemon.says("; undone: ");
     assert!(node.ct(200).oom_kills > 0);
     assert_eq!(node.ct(200).memory_mib, 4096.0);
     assert!(node.ct_conf(200).contains("memory: 4096\n"));
@@ -58,9 +56,7 @@ fn a_program_within_the_configured_size_survives_before_pct_has_ended() {
         node.truth_now().containers[&200].hard_mib == 4096.0
     });
     node.load_ct(200, |load| load.memory_mib = Curve::Constant(3900.0));
-    eventually("the shrink was undone", || {
-        guest_state(&daemon, 200)["memory"]["outcome"] == "undone"
-    });
+    daemon.says("; undone: ");
     let ct = &node.truth_now().containers[&200];
     assert_eq!((ct.memory_mib, ct.oom_kills), (4096.0, 0));
 }

@@ -85,7 +85,7 @@ fn databases_grow_for_their_cache_and_the_others_say_why_they_do_not() {
     let reads = |read_kib: f64| {
         move |load: &mut Load| {
             load.memory_mib = 300.0.into();
-            (load.files_mib, load.reads_mib_per_s) = (2600.0, 200.0);
+            (load.files_mib, load.reads_mib_per_s) = (3600.0, 200.0);
             load.read_kib = read_kib;
         }
     };
@@ -94,7 +94,7 @@ fn databases_grow_for_their_cache_and_the_others_say_why_they_do_not() {
             Ct::new(200).load(reads(8.0)).on(scenario);
             Ct::new(201).load(reads(256.0)).on(scenario);
         },
-        [101, 102, 103].map(|id| prepared(id, 2304)),
+        [101, 102, 103].map(|id| prepared(id, 3072)),
     );
     for (id, read_kib) in [(101, 8.0), (102, 256.0), (103, 8.0)] {
         node.set_load(id, reads(read_kib));
@@ -104,7 +104,7 @@ fn databases_grow_for_their_cache_and_the_others_say_why_they_do_not() {
     let _daemon = node.daemon();
 
     eventually("the files of the databases fit", || {
-        node.vm(101).available_mib > 2600.0 && node.ct(200).cache_mib >= 2600.0
+        node.vm(101).available_mib > 3600.0 && node.ct(200).cache_mib >= 3600.0
     });
     for id in ["102", "201"] {
         eventually("explain names the stream", || {
@@ -117,7 +117,7 @@ fn databases_grow_for_their_cache_and_the_others_say_why_they_do_not() {
             output(&node, [command, "103"]).contains("only up to a maximum that you set")
         });
     }
-    assert_eq!([102, 103].map(|id| node.vm(id).balloon_mib), [2304; 2]);
+    assert_eq!([102, 103].map(|id| node.vm(id).balloon_mib), [3072; 2]);
     assert_eq!(node.ct(201).memory_mib, 2048.0);
-    assert!(node.vm(101).balloon_mib <= 3456);
+    assert!(node.vm(101).balloon_mib <= 4608);
 }
