@@ -1,16 +1,21 @@
 //! Nine ordinary kinds of guest get a range through the file, the command, and the route of the page.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use serde_json::json;
 
 use super::{await_line, lines, qm, reload, run, start};
 use crate::support::container::Ct;
-use crate::support::{Daemon, Node, Vm, eventually};
+use crate::support::{Daemon, Node, Vm, eventually, pause};
 
 const WINDOWS: u32 = 107;
 const CLONE: u32 = 108;
 const CONTAINER: u32 = 200;
 const TEMPLATE: u32 = 9000;
 const MAX_CPU: u32 = 8;
+/// A container shrinks by a tenth at a time, so a larger range would take minutes.
+const CONTAINER_MAX: u64 = 3072;
 
 /// The guest that gets the range, its memory and its maximum in MiB, and what sets it apart.
 type Kind = (u32, u64, u64, fn(Vm) -> Vm);
@@ -28,7 +33,7 @@ const KINDS: [Kind; 9] = [
             .set("meta", "creation-qemu=9.2.0,ctime=1760000000")
             .stopped()
     }),
-    (CONTAINER, 2048, 8192, |vm| vm),
+    (CONTAINER, 2048, CONTAINER_MAX, |vm| vm),
 ];
 
 /// The default policy waits for hours before it shrinks.
@@ -100,7 +105,7 @@ fn got(node: &Node, id: u32) -> Got {
             cores: ct.cpus.into(),
             memory: ct.memory_mib as u64,
             // A container that touches its limit keeps its memory for ten minutes.
-            usable: if ct.memory_mib < 8192.0 {
+            usable: if ct.memory_mib < CONTAINER_MAX as f64 {
                 ct.memory_mib * 0.92
             } else {
                 2048.0
@@ -115,6 +120,13 @@ fn got(node: &Node, id: u32) -> Got {
         usable: vm.total_mib - 300.0,
         kills: vm.oom_kills,
     }
+}
+
+/// The need of memory that the agent has last seen.
+fn need(daemon: &Daemon, id: u32) -> Option<f64> {
+    let state = daemon.state()?;
+    let guest = state["vms"].as_array()?.iter().find(|vm| vm["vmid"] == id)?;
+    guest["memory"]["need"].as_f64()
 }
 
 fn load(node: &Node, id: u32, cores: f64, mib: f64) {
@@ -176,10 +188,12 @@ fn scale_all_kinds(way: Way) {
 
     // The programs fill each guest as soon as it has grown.
     let mut growing = guests.to_vec();
+    let mut used = BTreeMap::new();
     eventually(&format!("{way:?}: each guest reaches its maximums"), || {
         growing.retain(|(id, _, max)| {
             let got = got(&node, *id);
             load(&node, *id, 12.0, got.usable);
+            used.insert(*id, got.usable);
             got.cores < MAX_CPU.into() || got.memory < *max
         });
         growing.is_empty()
@@ -196,7 +210,15 @@ fn scale_all_kinds(way: Way) {
     }
     assert!(!daemon.log().contains("by hand"), "{}", daemon.log());
 
-    for (id, ..) in guests {
+    // A larger drop from nearly all of the memory looks like an OOM kill, after which a guest keeps its size for ten minutes.
+    for (id, _, max) in guests {
+        load(&node, id, 0.05, used[&id] - max as f64 * 0.12);
+    }
+    pause(Duration::from_secs(5));
+    for (id, _, max) in guests {
+        eventually(&format!("{way:?}: guest {id} is no longer full"), || {
+            need(&daemon, id).is_some_and(|need| need < max as f64 * 0.89)
+        });
         load(&node, id, 0.05, 100.0);
     }
     reload(&node, &daemon, &(file + NO_WAITING));
