@@ -128,6 +128,7 @@ fn both(name: &str, resource: Resource, seed: u64, level: Level<'_>) -> (Bill, B
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn an_office_is_short_less_often_and_costs_a_little_more() {
     for resource in Resource::ALL {
         for seed in 1..=2 {
@@ -156,6 +157,7 @@ fn restless() -> impl FnMut(&mut Chance, i64) -> f64 {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_vm_without_a_pattern_costs_hardly_more() {
     for resource in Resource::ALL {
         for seed in 1..=2 {

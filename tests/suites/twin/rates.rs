@@ -1,4 +1,4 @@
-//! The table of the speeds that a growing guest survives: `cargo test --test twin rates`.
+//! The table of the speeds that a growing guest survives: `cargo test --test twin -- --ignored rates`.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -39,6 +39,7 @@ fn rows(tag: &'static str, full: i64) -> Vec<Trial> {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn growing_guests_survive_the_stated_rates_with_both_policies() {
     let mut table =
         format!("\nSurvivors of {ATTEMPTS} rises from 40 % full, and in brackets with 0.5.0\n");
@@ -89,6 +90,7 @@ fn growing_guests_survive_the_stated_rates_with_both_policies() {
 
 /// No lead helps before the first reading, so the free memory of a fuller guest must last for some seconds.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn fuller_guests_survive_the_stated_rates() {
     let speeds = SPEEDS.map(|speed| format!("{speed:>8}")).concat();
     let mut table = format!(

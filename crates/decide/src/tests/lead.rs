@@ -152,7 +152,7 @@ fn a_scale_up_starts_from_the_target_of_a_balloon_that_is_still_moving() {
         from: first.from,
         to: first.to,
     }];
-    let next = run(&mut harness, 101, [3072, 4096, 4900, 5900].into_iter()).remove(0);
+    let next = run(&mut harness, 101, [3072, 4096, 4900, 5900]).remove(0);
     assert_eq!(next.from, first.to);
 }
 

@@ -144,6 +144,7 @@ fn the_next_node_knows_the_peak() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn nine_stays_nine_where_the_clocks_are_changed() {
     let mut harness = harness();
     // On Sunday, 2027-03-28, the hour from 02:00 to 03:00 is skipped.

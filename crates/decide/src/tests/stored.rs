@@ -23,6 +23,7 @@ fn leaves(value: &Value, at: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn no_value_in_the_stored_state_causes_a_panic_or_a_size_outside_the_limits() {
     let extremes = [
         json!(0),

@@ -125,7 +125,10 @@ fn got(node: &Node, id: u32) -> Got {
 /// The need of memory that the agent has last seen.
 fn need(daemon: &Daemon, id: u32) -> Option<f64> {
     let state = daemon.state()?;
-    let guest = state["vms"].as_array()?.iter().find(|vm| vm["vmid"] == id)?;
+    let guest = state["vms"]
+        .as_array()?
+        .iter()
+        .find(|vm| vm["vmid"] == id)?;
     guest["memory"]["need"].as_f64()
 }
 

@@ -69,6 +69,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
+    #[ignore = "slow: .ci/run runs it"]
     fn with_any_load_policy_method_and_interval(
         mut fractions in fractions(),
         way in 0..ways().len(),

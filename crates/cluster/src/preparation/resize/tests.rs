@@ -274,6 +274,7 @@ fn in_every_order(
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn in_every_order_the_vm_starts_keeps_what_it_has_and_gets_its_file_back() {
     use Event::{PowerCycle, Prepare, Rightsize, UndoPrepare, UndoRightsize};
     for order in [SMALLER, LARGER, MORE_CORES, FEWER_CORES] {
