@@ -233,9 +233,9 @@ impl NodeMemory {
         self.usual_buffer * SLACK
     }
 
-    /// The memory that the agent can return to guests now.
+    /// The memory that the agent can return to guests now. None of it comes from the reserve.
     pub(crate) fn spare(&self) -> Size {
-        let spare = (self.free + self.rounding).min(self.available + self.rounding);
+        let spare = (self.free + self.rounding).min(self.available);
         self.unknown
             .as_ref()
             .map_or(spare, |_| spare.min(Size::ZERO))
@@ -267,7 +267,7 @@ impl NodeMemory {
 
     /// The memory that no guest can take without asking.
     pub(crate) fn uncommitted(&self) -> Size {
-        self.spare() - self.rounding - self.of_others - self.of_windows
+        self.spare().min(self.free) - self.of_others - self.of_windows
     }
 
     /// The account for commands. An error names the reading that is missing for it.
