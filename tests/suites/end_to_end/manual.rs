@@ -191,7 +191,8 @@ fn the_task_of_maintenance_works_around_the_reboot_of_a_node() {
         power off pve3; power on pve3
         await 'ssh pve3 vm-autoscale manage --all'";
     let steps = [("vm-autoscale report", reboot)];
-    let followed = follow("docs/maintenance.md", &["--nodes", "3"], &steps);
+    let page = "docs/failover.md#Reboot a node for maintenance";
+    let followed = follow(page, &["--nodes", "3"], &steps);
     assert!(followed.events.contains("resume"), "{}", followed.events);
 }
 
