@@ -1,4 +1,4 @@
-//! Tests of the page docs/when-the-agent-is-gone.md. Each begins with a VM that the agent has scaled, and ends with the
+//! Tests of the page docs/upgrade-and-removal.md. Each begins with a VM that the agent has scaled, and ends with the
 //! configuration that its owner had written.
 
 use std::collections::BTreeSet;
