@@ -306,7 +306,7 @@ fn a_thousand_kills_leave_a_sound_database() {
 #[test]
 #[ignore = "needs Debian's sqlite3: .ci/run full"]
 fn the_documented_query_answers_while_the_agent_writes() {
-    let page = include_str!("../../../docs/history.md");
+    let page = include_str!("../../../docs/commands.md");
     let (_, query) = page.split_once("history.db \"").unwrap();
     let (query, _) = query.split_once('"').unwrap();
     let dir = crate::support::Scratch::new();
