@@ -1,7 +1,7 @@
 //! The recommended size: the fixed size that a guest needs without the agent.
 //!
 //! A fixed size cannot follow a rise, so its headroom is larger than that of a policy. The values were chosen on public
-//! traces; docs/figures.md has the results.
+//! traces; docs/dev/measurements.md has the results.
 
 use super::{Amount, Cores, GuestKind, Mib, Percent, Resource};
 

@@ -338,7 +338,7 @@ fn days_at_the_stated_limit_pass_the_gate() {
 
 /// The reason why no overcommit counts as safe while khugepaged refills huge pages.
 #[test]
-#[ignore = "a measurement: see docs/figures.md"]
+#[ignore = "a measurement: see docs/dev/measurements.md"]
 fn refilled_huge_pages() {
     let days = for_all_seeds(|seed| {
         [("1.0, refilled", 1.0), ("1.1, refilled", 1.1)].map(|(heading, ratio)| {
@@ -360,7 +360,7 @@ fn refilled_huge_pages() {
 }
 
 #[test]
-#[ignore = "a measurement: see docs/figures.md"]
+#[ignore = "a measurement: see docs/dev/measurements.md"]
 fn density() {
     for (name, protection) in NODES {
         let counts = for_all_seeds(|seed| density::most_vms(seed, protection));

@@ -10,7 +10,7 @@ pub const ENOUGH_SWAP: f64 = 0.25;
 /// The largest fraction of its configured size that a managed Linux VM is expected to do without.
 const RECLAIMABLE: f64 = 0.5;
 
-/// The largest safe ratio of the configured sizes to the node's memory for VMs. docs/figures.md has the measurements.
+/// The largest safe ratio of the configured sizes to the node's memory for VMs. docs/dev/measurements.md has the measurements.
 pub fn safe_overcommit(protection: Protection) -> f64 {
     match protection {
         Protection::Reserve => 1.1,
