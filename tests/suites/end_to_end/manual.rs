@@ -274,7 +274,7 @@ fn the_task_with_thresholds_scales_both_ways_and_tells_gotify() {
     const NO_WAITING: &str = "profiles: {default: {policy: threshold, watch_first: 0s, hand_hold: 0s, cooldown: {down: 1s}, \
                               threshold: {stabilization: {down: 2s}}}}\n";
     let page = read_page("docs/thresholds.md");
-    let [activate, prepare, explain, undo] = blocks_in(&page, "sh").try_into().unwrap();
+    let [activate, reboot, explain, undo] = blocks_in(&page, "sh").try_into().unwrap();
     let node = Node::with([plain_vm(4096).tags("")]);
     node.write_config("");
     let daemon = node.daemon();
@@ -288,7 +288,10 @@ fn the_task_with_thresholds_scales_both_ways_and_tells_gotify() {
     node.write_config(&config);
     run(&node, &daemon, activate);
     daemon.eventually("the VM is managed", |state| state["vms"][0]["vmid"] == 101);
-    run(&node, &daemon, prepare);
+    eventually("the journal asks for a power cycle", || {
+        daemon.log().contains("Run `qm reboot 101`")
+    });
+    run(&node, &daemon, reboot);
     node.await_boot(101);
     assert!(node.conf(101).contains("memory: 16384\n"));
     eventually("the VM has its configured size", || {
