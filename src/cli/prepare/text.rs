@@ -266,12 +266,28 @@ fn remarks(prepared: &Prepared) -> impl Iterator<Item = (&'static str, String)> 
             "see `vm-autoscale prepare --help`".to_owned(),
         )
     });
+    let self_sizing = raises_memory_ceiling(prepared).then(|| {
+        let recipe = "see \"Programs that size themselves\" in `man vm-autoscale-guests`";
+        ("Java and databases", recipe.to_owned())
+    });
     let warnings = prepared.warnings.iter().map(|why| ("Warning", why.clone()));
     warnings
         .chain(not_advised)
         .chain(unknown)
         .chain(costs)
+        .chain(self_sizing)
         .chain(kept)
+}
+
+/// Whether the VM will start with a balloon below a new `memory`. Memory hotplug sets no `balloon`, or sets it to `memory`.
+fn raises_memory_ceiling(prepared: &Prepared) -> bool {
+    let value = |option: &str| {
+        let mut set = prepared.set.iter();
+        set.find(|setting| setting.option.as_str() == option)
+            .map(|setting| &setting.value)
+    };
+    let both = value("memory").zip(value("balloon"));
+    both.is_some_and(|(memory, balloon)| memory != balloon)
 }
 
 /// The paragraphs on deflate-on-oom and Terraform.

@@ -328,6 +328,10 @@ fn each_vm_of_a_selection_gets_only_what_its_limits_need_and_what_is_safe() {
         text.contains("Side effects for 103, 105, 106: see `vm-autoscale prepare --help`"),
         "{text}"
     );
+    assert!(
+        text.contains("Java and databases for 103: see \"Programs that size"),
+        "{text}"
+    );
     assert!(run(&node, "prepare --help").contains("Side effects for CPU: with hotplug"));
     assert!(set_pending(&node, "prepare 101 --yes").contains("--hotplug"));
 }
