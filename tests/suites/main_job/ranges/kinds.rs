@@ -1,13 +1,11 @@
 //! Nine ordinary kinds of guest get a range through the file, the command, and the route of the page.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
 use serde_json::json;
 
 use super::{await_line, lines, qm, reload, run, start};
 use crate::support::container::Ct;
-use crate::support::{Daemon, Node, Vm, eventually, pause};
+use crate::support::scenario::Statistics;
+use crate::support::{Daemon, Node, Vm, eventually};
 
 const WINDOWS: u32 = 107;
 const CLONE: u32 = 108;
@@ -122,16 +120,6 @@ fn got(node: &Node, id: u32) -> Got {
     }
 }
 
-/// The need of memory that the agent has last seen.
-fn need(daemon: &Daemon, id: u32) -> Option<f64> {
-    let state = daemon.state()?;
-    let guest = state["vms"]
-        .as_array()?
-        .iter()
-        .find(|vm| vm["vmid"] == id)?;
-    guest["memory"]["need"].as_f64()
-}
-
 fn load(node: &Node, id: u32, cores: f64, mib: f64) {
     let set = |load: &mut crate::support::scenario::Load| {
         load.cpu = cores.into();
@@ -146,6 +134,8 @@ fn load(node: &Node, id: u32, cores: f64, mib: f64) {
 
 fn scale_all_kinds(way: Way) {
     let vms = KINDS.iter().filter(|(id, ..)| *id != CONTAINER);
+    // Without a count of OOM kills, a sudden drop from all of the memory looks like one, and the guest keeps its size for ten minutes.
+    let stock = |id| Vm::stock(id).guest(|guest| guest.statistics = Statistics::NewQemuNewKernel);
     let node = Node::shaped(
         |scenario| {
             scenario.node.cpus = 128;
@@ -156,7 +146,7 @@ fn scale_all_kinds(way: Way) {
                 .load(|load| load.files_mib = 0.0)
                 .on(scenario);
         },
-        vms.map(|(id, size, _, adapt)| adapt(Vm::stock(*id).memory(*size).uses_memory(100.0))),
+        vms.map(|(id, size, _, adapt)| adapt(stock(*id).memory(*size).uses_memory(100.0))),
     );
     let daemon = start(&node, "");
     let file = set_ranges(&node, &daemon, way);
@@ -170,6 +160,9 @@ fn scale_all_kinds(way: Way) {
     }
     await_line(&daemon, TEMPLATE, "memory can reach the 8 GiB");
     qm(&node, &format!("clone {TEMPLATE} {CLONE}"));
+    node.behave(CLONE, |guest| {
+        guest.statistics = Statistics::NewQemuNewKernel
+    });
     qm(&node, &format!("start {CLONE}"));
 
     let guests = KINDS.map(|(id, size, max, _)| match id {
@@ -191,12 +184,10 @@ fn scale_all_kinds(way: Way) {
 
     // The programs fill each guest as soon as it has grown.
     let mut growing = guests.to_vec();
-    let mut used = BTreeMap::new();
     eventually(&format!("{way:?}: each guest reaches its maximums"), || {
         growing.retain(|(id, _, max)| {
             let got = got(&node, *id);
             load(&node, *id, 12.0, got.usable);
-            used.insert(*id, got.usable);
             got.cores < MAX_CPU.into() || got.memory < *max
         });
         growing.is_empty()
@@ -213,15 +204,7 @@ fn scale_all_kinds(way: Way) {
     }
     assert!(!daemon.log().contains("by hand"), "{}", daemon.log());
 
-    // A larger drop from nearly all of the memory looks like an OOM kill, after which a guest keeps its size for ten minutes.
-    for (id, _, max) in guests {
-        load(&node, id, 0.05, used[&id] - max as f64 * 0.12);
-    }
-    pause(Duration::from_secs(5));
-    for (id, _, max) in guests {
-        eventually(&format!("{way:?}: guest {id} is no longer full"), || {
-            need(&daemon, id).is_some_and(|need| need < max as f64 * 0.89)
-        });
+    for (id, ..) in guests {
         load(&node, id, 0.05, 100.0);
     }
     reload(&node, &daemon, &(file + NO_WAITING));
