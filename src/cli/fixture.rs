@@ -57,6 +57,7 @@ fn vm(number: u32, name: &str) -> VmState {
         managed: true,
         pending: Vec::new(),
         can: Capabilities::none("not looked at here"),
+        keeps_vcpus: false,
         auto_ballooning: false,
         ranges: Default::default(),
         configured_memory: None,

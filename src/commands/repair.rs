@@ -75,7 +75,7 @@ pub(crate) fn update_file(daemon: &mut dyn Daemon, vm: VmId, update: FileUpdate)
         if (repairs.results).is_new(&format!("{vm} {}", without_numbers(&why.to_string()))) {
             tracing::info!(
                 VMID = vm.get(),
-                "{kind} {vm}: cannot update its configuration after a change of its memory: {why}; the agent tries again every minute"
+                "{kind} {vm}: cannot update its configuration after a change of its size: {why}; the agent tries again every minute"
             );
         }
     });

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
-use vm_autoscale_model::{Amount, Change, Method, Mib, Moment, OutcomeCause, VmId};
+use vm_autoscale_model::{Amount, Change, Method, Mib, Moment, OutcomeCause, Reason, VmId};
 use vm_autoscale_pve::online_vcpus::OnlineVcpus;
 use vm_autoscale_pve::process::QemuProcess;
 use vm_autoscale_pve::qmp;
@@ -25,6 +25,9 @@ pub(super) enum GuestReaction {
 
 /// The time limit for bringing resources online. The guest reports statistics every 2 s.
 pub(super) const ONLINE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The same for a guest that boots. Its udev rules and its guest agent start late.
+pub(super) const ONLINE_TIMEOUT_AT_BOOT: Duration = Duration::from_secs(60);
 
 /// The pause between two readings of a value that has not settled.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -69,7 +72,13 @@ pub(super) async fn guest_reaction(
     match (change.method, change.from, change.to) {
         _ if !change.grows() => GuestReaction::UsesAll,
         (Method::Vcpus, _, Amount::Cpu(to)) => {
-            reaction_to_vcpus(layout, change.vm, to.ceil()).await
+            let boots = change.reason == Reason::JustStarted;
+            let limit = if boots {
+                ONLINE_TIMEOUT_AT_BOOT
+            } else {
+                ONLINE_TIMEOUT
+            };
+            reaction_to_vcpus(layout, change.vm, to.ceil(), limit).await
         }
         (Method::Dimm, Amount::Memory(from), Amount::Memory(to)) => {
             let plugged = to.saturating_sub(from);
@@ -99,8 +108,13 @@ pub(super) async fn check_process(layout: &Layout, vm: VmId) -> Result<(), Outco
     }
 }
 
-/// Watches the threads of `vm` until all `plugged` vCPUs run, or the time is over.
-async fn reaction_to_vcpus(layout: &Layout, vm: VmId, plugged: u32) -> GuestReaction {
+/// Watches the threads of `vm` until all `plugged` vCPUs run, or the time `limit` is over.
+async fn reaction_to_vcpus(
+    layout: &Layout,
+    vm: VmId,
+    plugged: u32,
+    limit: Duration,
+) -> GuestReaction {
     let began = Instant::now();
     let mut online = OnlineVcpus::default();
     loop {
@@ -121,7 +135,7 @@ async fn reaction_to_vcpus(layout: &Layout, vm: VmId, plugged: u32) -> GuestReac
         if running >= plugged {
             return GuestReaction::UsesAll;
         }
-        if began.elapsed() >= ONLINE_TIMEOUT {
+        if began.elapsed() >= limit {
             return GuestReaction::UsesPart(OutcomeCause::VcpusOffline { plugged, running });
         }
         sleep(POLL_INTERVAL).await;

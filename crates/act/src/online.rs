@@ -1,5 +1,5 @@
-//! Brings vCPUs and DIMMs online through the guest agent, in VMs with `guest_agent: online`. With `auto`, it does so
-//! only for the vCPUs that the agent has plugged into a prepared VM.
+//! Brings vCPUs and DIMMs online through the guest agent, in VMs with `guest_agent: online`. With `auto`, it does so only for vCPUs: in a
+//! prepared VM, in a VM from which the agent has taken some, and in the test before that.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -11,10 +11,12 @@ use vm_autoscale_cluster::{Mounted, OwnedConfig};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
 use vm_autoscale_model::{
-    Change, GuestAgentUse, GuestKind, Method, Mib, Mode, NodeName, Power, Resource, Selection,
-    Settings, Snapshot, VmId, lock,
+    Change, GuestAgentUse, GuestKind, Method, Mib, Mode, NodeName, Power, Reason, Resource,
+    Selection, Settings, SizeOption, Snapshot, VmId, lock,
 };
 use vm_autoscale_pve::guest_agent::{GuestAgentError, GuestAgents};
+
+use crate::guest::ONLINE_TIMEOUT_AT_BOOT;
 
 /// The pauses before the visits after a plug. The guest lists a new device only when it has handled the ACPI event.
 const AFTER_PLUG: [Duration; 3] = [
@@ -22,6 +24,8 @@ const AFTER_PLUG: [Duration; 3] = [
     Duration::from_secs(1),
     Duration::from_secs(3),
 ];
+/// The time between two attempts to reach the guest agent of a booting guest.
+const WHILE_BOOTING: Duration = Duration::from_secs(2);
 /// The time between two visits to a guest that leaves something offline.
 const AGAIN_AFTER: Duration = Duration::from_secs(30);
 
@@ -40,8 +44,10 @@ struct Visits {
     last: Option<Instant>,
     /// Whether the VM has `guest_agent: online`.
     is_explicit: bool,
-    /// Whether the agent has plugged something. A plug back to the configured size leaves no value of the agent.
-    has_plugged: bool,
+    /// Whether the agent's last plug was a test.
+    is_tested: bool,
+    /// The plugged vCPUs at the last tick.
+    vcpus: Option<u32>,
     /// Whether a failure is in the journal.
     has_failed: bool,
 }
@@ -84,12 +90,21 @@ impl Onliner {
             let offline = [
                 (visits.is_explicit && vm.memory.offline > Some(Mib::ZERO))
                     .then_some(Resource::Memory),
-                (vm.cpu.idle > 0
-                    && (visits.is_explicit
-                        || visits.has_plugged
-                        || vm.set_by_agent.contains(&Method::Vcpus)))
-                .then_some(Resource::Cpu),
+                (vm.cpu.idle > 0).then_some(Resource::Cpu),
             ];
+            // It takes a while until a vCPU that an admin has plugged counts as offline.
+            let vcpus = vm.cpu.vcpus.get();
+            let has_more = std::mem::replace(&mut visits.vcpus, vcpus)
+                .is_some_and(|earlier| vcpus > Some(earlier));
+            if is_free
+                && has_more
+                && !vm.cpu.is_booting
+                && !vm.set_by_agent.contains(&Method::Vcpus)
+                && is_auto()
+            {
+                let steps = AFTER_PLUG.map(|pause| (pause, Resource::Cpu));
+                tokio::spawn(self.clone().visit(vm.id, steps.into()));
+            }
             if is_free && is_due && offline != [None, None] && is_auto() {
                 visits.last = Some(Instant::now());
                 let now = offline
@@ -105,16 +120,27 @@ impl Onliner {
     pub(super) fn after(&self, change: &Change) {
         let plugs = change.grows() && matches!(change.method, Method::Vcpus | Method::Dimm);
         if plugs && let Some(visits) = lock(&self.allowed).get_mut(&change.vm) {
-            visits.has_plugged = true;
+            visits.is_tested = change.reason == Reason::TestsVcpus;
+            visits.vcpus = None;
             let steps = AFTER_PLUG.map(|pause| (pause, change.method.resource()));
-            tokio::spawn(self.clone().visit(change.vm, steps.into()));
+            let (onliner, vm, boots) = (
+                self.clone(),
+                change.vm,
+                change.reason == Reason::JustStarted,
+            );
+            tokio::spawn(async move {
+                if boots {
+                    onliner.await_guest_agent(vm).await;
+                }
+                onliner.visit(vm, steps.into()).await;
+            });
         }
     }
 
     async fn is_allowed(&self, vm: VmId, resource: Resource) -> bool {
-        let Some(is_explicit) = lock(&self.allowed)
+        let Some((is_explicit, is_tested)) = lock(&self.allowed)
             .get(&vm)
-            .map(|visits| visits.is_explicit)
+            .map(|visits| (visits.is_explicit, visits.is_tested))
         else {
             return false;
         };
@@ -123,11 +149,24 @@ impl Onliner {
         }
         let files = self.files.clone();
         let node = self.node.clone();
-        let is_prepared = pools::GUEST_AGENTS.run(move || {
-            OwnedConfig::read(&files, &node, vm)
-                .is_ok_and(|guest| guest.config.agent && guest.is_prepared_to_online(&files))
+        let is_allowed = pools::GUEST_AGENTS.run(move || {
+            OwnedConfig::read(&files, &node, vm).is_ok_and(|guest| {
+                guest.config.agent
+                    && (is_tested || has_lost_vcpus(&guest) || guest.is_prepared_to_online(&files))
+            })
         });
-        is_prepared.await.unwrap_or(false)
+        is_allowed.await.unwrap_or(false)
+    }
+
+    /// Waits until the guest agent of a booting guest has answered a request to bring its vCPUs online.
+    async fn await_guest_agent(&self, vm: VmId) {
+        let end = Instant::now() + ONLINE_TIMEOUT_AT_BOOT;
+        while Instant::now() < end
+            && self.is_allowed(vm, Resource::Cpu).await
+            && self.agents.bring_online(vm, Resource::Cpu).await.is_err()
+        {
+            sleep(WHILE_BOOTING).await;
+        }
     }
 
     /// Brings each resource online after its pause.
@@ -153,4 +192,14 @@ impl Onliner {
             }
         }
     }
+}
+
+/// Whether the agent has ever taken a configured vCPU from `guest`.
+fn has_lost_vcpus(guest: &OwnedConfig) -> bool {
+    let configured = guest.configured.vcpus.unwrap_or(guest.configured.max_vcpus);
+    let one_less = Some(configured.saturating_sub(1).into());
+    guest
+        .baseline
+        .as_ref()
+        .is_some_and(|baseline| baseline.may_have_set(SizeOption::Vcpus, one_less))
 }

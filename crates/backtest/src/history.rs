@@ -116,10 +116,14 @@ impl History {
             None => (today.clone(), None),
         };
         let (agent, failed) = run(setup);
-        let shrinking = match setup.own.shrinks_always(resource, &settings.ledger) {
-            true => agent.clone(),
-            false => run(&setup.shrinking()).0,
-        };
+        let shrinking =
+            match setup
+                .own
+                .shrinks_always(resource, &setup.configured, &settings.ledger)
+            {
+                true => agent.clone(),
+                false => run(&setup.shrinking()).0,
+            };
         let reach = |of: &Setup| (of.method(resource), Grid::within_limits(resource, &of.own));
         let prepared = match self
             .prepared
@@ -190,7 +194,9 @@ impl History {
             begin,
             ..
         } = *replay;
-        if self.prepared.is_none() && own.shrinks_always(resource, &settings.ledger) {
+        if self.prepared.is_none()
+            && own.shrinks_always(resource, &setup.configured, &settings.ledger)
+        {
             return replay.origin(replay.start(demand));
         }
         let active = own.scheduled_at(begin, &settings.zone);

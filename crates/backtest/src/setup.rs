@@ -38,13 +38,18 @@ pub(crate) struct RealGuest<'a> {
 }
 
 /// `own` with the meaning of `shrink: auto`, which the minimums that are added later must not change.
-pub(crate) fn with_explicit_shrink(own: &VmSettings, ledger: &LedgerSettings) -> VmSettings {
+pub(crate) fn with_explicit_shrink(
+    own: &VmSettings,
+    configured: &ConfiguredOptions,
+    ledger: &LedgerSettings,
+) -> VmSettings {
     let mut explicit = own.clone();
-    [explicit.cpu.rule.shrink, explicit.memory.rule.shrink] =
-        Resource::ALL.map(|resource| match own.shrinks_always(resource, ledger) {
+    [explicit.cpu.rule.shrink, explicit.memory.rule.shrink] = Resource::ALL.map(
+        |resource| match own.shrinks_always(resource, configured, ledger) {
             true => Shrink::Always,
             false => Shrink::WhenNeeded,
-        });
+        },
+    );
     explicit
 }
 

@@ -300,8 +300,28 @@ impl OwnedConfig {
             .balloon
             .is_none()
             .then_some(SizeOption::Shares);
+        self.restore(files, shares.into_iter().chain([SizeOption::Balloon]), now)
+    }
+
+    /// Writes the configured `vcpus` of a stopped VM in place of the agent's. The caller has held the VM's lock since [`Self::read`].
+    ///
+    /// # Errors
+    /// [`Denied`]: the file is unchanged.
+    pub fn restore_vcpus(&self, files: &impl SharedFiles, now: Moment) -> Result<(), Denied> {
+        if self.configured.vcpus > Some(self.config.next().max_vcpus()) {
+            return Err(Denied::State(OutcomeCause::Edited));
+        }
+        self.restore(files, [SizeOption::Vcpus], now)
+    }
+
+    fn restore(
+        &self,
+        files: &impl SharedFiles,
+        which: impl IntoIterator<Item = SizeOption>,
+        now: Moment,
+    ) -> Result<(), Denied> {
         let (mut lines, mut options) = (ConfigLines::new(&self.text), Vec::new());
-        for option in shares.into_iter().chain([SizeOption::Balloon]) {
+        for option in which {
             let (name, value) = (option.name(), option.text(self.configured.get(option)));
             if self.set_by_agent(name).is_some() {
                 lines.set_now(name, value.as_deref());

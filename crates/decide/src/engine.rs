@@ -29,6 +29,9 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
     let (mut of_cpu, mut of_memory): (Vec<_>, Vec<_>) =
         (proposals.iter_mut()).partition(|p| p.verdict.resource == Resource::Cpu);
     cpu_capacity::apply(&mut of_cpu, snapshot, &settings.host);
+    for proposal in &mut of_cpu {
+        proposal.test_before_unplugging();
+    }
     match &mut memory {
         Ok(memory) => memory_rule::apply(&mut of_memory, memory),
         Err(why) => proposal::refuse_all(&mut of_memory, &Reason::Unmeasured { why: why.clone() }),

@@ -130,6 +130,8 @@ pub enum MethodObstacle {
     UnplugOff,
     /// The guest does not release vCPUs.
     KeepsVcpus,
+    /// The guest would not bring an unplugged vCPU online again.
+    OfflineVcpus,
     /// The guest does not release DIMMs.
     #[serde(rename = "keeps_modules")]
     KeepsDimms,

@@ -208,6 +208,9 @@ pub struct Verdict {
     /// Whether the guest has ignored the last vCPUs that the agent plugged.
     #[serde(skip)]
     pub leaves_vcpus_offline: bool,
+    /// Whether the guest keeps its configured vCPUs, because it has once left one of them offline.
+    #[serde(skip)]
+    pub keeps_vcpus: bool,
     /// The guest's page cache, if it is too small and does not grow.
     #[serde(skip)]
     pub small_cache: Option<crate::SmallCache>,

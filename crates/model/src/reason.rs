@@ -71,6 +71,8 @@ pub enum Reason {
     },
     /// The VM was started with a reduced size, and gets its configured size.
     JustStarted,
+    /// The VM gets one more vCPU before its first shrink below the configured size, to test whether the guest brings it online.
+    TestsVcpus,
     /// The guest gets less than the policy wants.
     CutShort {
         /// The reason of the policy.
@@ -237,7 +239,7 @@ pub enum Reason {
         /// The confirmed usage.
         seen: Amount,
     },
-    /// The guest boots, and gets no further vCPUs for that.
+    /// The guest boots with its configured vCPUs, and gets no further ones for that.
     Booting,
     /// The guest did not bring plugged vCPUs online, so it gets no more for now.
     GuestIgnores {

@@ -80,6 +80,8 @@ pub enum FileUpdate {
     StopAutoBallooning,
     /// The configured `balloon` replaces one of the agent that is not meant to last.
     RestoreBalloon,
+    /// A stopped VM gets its configured `vcpus` back, because programs count the CPUs once, at their start.
+    RestoreVcpus,
 }
 
 impl Reclaimed {

@@ -82,6 +82,7 @@ impl ScalingRange {
     pub fn note_offline_vcpus(&mut self, vm: VmId) {
         if self.resource == Resource::Cpu && !matches!(self.gap, Some(Gap::PowerCycle { .. })) {
             self.most = self.most.min(self.size);
+            self.least = self.most;
             self.gap = Some(Gap::OfflineVcpus);
             self.needs_attention = true;
             self.text = self.sentence(vm);

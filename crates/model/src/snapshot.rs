@@ -278,6 +278,9 @@ pub struct CpuView {
     /// Whether the guest boots, so that its usage says nothing about its need.
     #[serde(skip)]
     pub is_booting: bool,
+    /// Whether the guest brings plugged vCPUs online, so that it needs no test. No reading of a node shows that, but a backtest assumes it.
+    #[serde(skip)]
+    pub is_known_to_online: bool,
     /// The CPU limit of the control group; `None` means no limit.
     pub limit: Reading<Option<Cores>>,
     /// The usage since the previous tick.

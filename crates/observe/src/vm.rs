@@ -443,6 +443,7 @@ pub(super) fn unmeasured_view(
             vcpus: Reading::unknown(unknown),
             idle: 0,
             is_booting: false,
+            is_known_to_online: false,
             limit: Reading::unknown(unknown),
             usage: Reading::unknown(unknown),
         },

@@ -78,7 +78,7 @@ impl Assessment {
         let own = &advised.own;
         let admins = configured.with_admin_limits(limits.admin);
         let shrinks_always =
-            |resource: &Resource| admins.shrinks_always(*resource, &settings.ledger);
+            |resource: &Resource| admins.shrinks_always(*resource, &adviser.next, &settings.ledger);
         let facts = reach::Guest {
             found: &advised.found,
             own,
@@ -178,7 +178,7 @@ impl<F: SharedFiles> Adviser<'_, F> {
         };
         !can_scale
             && !own.demands_method(resource, &self.next)
-            && !own.shrinks_always(resource, &self.inputs.settings.ledger)
+            && !own.shrinks_always(resource, &self.next, &self.inputs.settings.ledger)
     }
 
     /// The advice that `prepare: true` has yet to follow. Adds the resources that lack options to `gaps`.

@@ -185,6 +185,9 @@ pub struct VmState {
     /// Whether Proxmox VE also changes the balloon (auto-ballooning).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub auto_ballooning: bool,
+    /// Whether the guest keeps its configured vCPUs, because it has once left one of them offline.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_vcpus: bool,
     /// The configured size of the memory, while the guest has less.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "owners_memory")]
@@ -296,6 +299,7 @@ impl VmState {
                 sizes: Arc::default(),
                 ..view.can.clone()
             },
+            keeps_vcpus: cpu.keeps_vcpus,
             auto_ballooning: view.memory.auto_ballooning().can_lower(),
             memory_target: reclaimed.targets.get(&vm).cloned(),
             configured_memory: (reclaimed.configured.get(&vm))
@@ -323,9 +327,10 @@ impl State {
         self.problems.iter().filter(is_new).collect()
     }
 
-    /// Whether the guest `vm` has ignored the last vCPUs that the agent plugged.
+    /// Whether the guest `vm` has ignored the last vCPUs that the agent plugged, or keeps its configured ones for that reason.
     pub fn leaves_vcpus_offline(&self, vm: VmId) -> bool {
         self.has_problem(&Problem::OfflineVcpus(vm))
+            || self.vms.iter().any(|it| it.vmid == vm && it.keeps_vcpus)
     }
 
     /// Whether `problem` is open.

@@ -290,6 +290,7 @@ pub(crate) fn view(
             }),
             idle: 0,
             is_booting: false,
+            is_known_to_online: true,
             limit: Reading::known(None, now, Source::Cgroup),
             usage: guest.map_or(Reading::unknown(unknown), |g| known(g.uses)),
         },

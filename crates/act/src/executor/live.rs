@@ -190,7 +190,7 @@ impl Executor {
         self.qemu.lower(live.vm, live.size, most).await
     }
 
-    /// Checks for a migration that has begun since the decision, and for a pause unless the change returns memory. Returns the
+    /// Checks a shrink for a migration that has begun since the decision, and each change for a pause unless the change returns memory. Returns the
     /// configuration if it is readable now.
     async fn check_live(
         &self,
@@ -198,7 +198,8 @@ impl Executor {
         live: LiveSize,
     ) -> Result<Option<VmConfig>, OutcomeCause> {
         let vm = change.vm;
-        let obeys_pause = live.is_lasting || !change.grows();
+        let shrinks = !change.grows();
+        let obeys_pause = live.is_lasting || shrinks;
         let (files, layout, node) = (self.files.clone(), self.layout.clone(), self.node.clone());
         let check = move || {
             if obeys_pause && pause::effective_for_node(&layout).is_some() {
@@ -210,7 +211,7 @@ impl Executor {
             let text = pmxcfs::read_vm_config(&layout, &node, vm).ok().flatten();
             let config = text.map(|text| VmConfig::parse(&text));
             match config.as_ref().and_then(|config| config.lock.clone()) {
-                Some(lock) if lock == "migrate" => Err(OutcomeCause::Locked(lock)),
+                Some(lock) if lock == "migrate" && shrinks => Err(OutcomeCause::Locked(lock)),
                 _ => Ok(config),
             }
         };
@@ -297,9 +298,12 @@ impl Executor {
             new_baseline = authorization.new_baseline;
             let option = match update {
                 FileUpdate::StopAutoBallooning => vec![("shares", "0".to_owned())],
-                FileUpdate::RestoreBalloon => {
-                    self.edit_file(vm, |guest, files, _| {
-                        guest.restore_balloon(files, clock::now())
+                FileUpdate::RestoreBalloon | FileUpdate::RestoreVcpus => {
+                    self.edit_file(vm, move |guest, files, runs| match update {
+                        FileUpdate::RestoreBalloon => guest.restore_balloon(files, clock::now()),
+                        // The VM has started meanwhile, and the next decision plugs its vCPUs.
+                        _ if runs => Ok(()),
+                        _ => guest.restore_vcpus(files, clock::now()),
                     })
                     .await?;
                     setter.update_line(vm, Occasion::AfterCommand).await;

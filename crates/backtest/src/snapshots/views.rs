@@ -58,6 +58,7 @@ pub(super) fn cpu(resource: Resource, method: Option<Method>, grid: Grid, start:
         vcpus: trace_reading(vcpus.ceil(), now),
         idle: 0,
         is_booting: false,
+        is_known_to_online: true,
         limit: trace_reading(by_cpu_limit.then_some(start), now),
         usage: Reading::unknown("not simulated"),
     }

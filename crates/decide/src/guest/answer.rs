@@ -229,7 +229,7 @@ impl Evaluation<'_> {
         (state, top): (&ResourceLearned, Size),
         answer: &mut PolicyAnswer,
     ) {
-        let Some(uptime) = vm.uptime.get().filter(|_| !vm.resumed) else {
+        let Some(uptime) = vm.uptime.get() else {
             return;
         };
         let started = self.now - uptime;
@@ -244,13 +244,15 @@ impl Evaluation<'_> {
             // The VM comes from another node, or is a copy.
             None => is_set_by_agent,
         };
-        if uptime >= STARTS || !is_from_before {
+        // That includes a reboot inside the guest, for which the policy sees only the load of the boot.
+        let boots = resource == Resource::Cpu && vm.cpu.is_booting && is_set_by_agent;
+        if !boots && (vm.resumed || uptime >= STARTS || !is_from_before) {
             return;
         }
         // `top` is the highest maximum of the schedule.
         let top = Range::within_limits(&self.limits(vm, method), method, top).top;
         let own = method.method.size_at_start(&vm.configured_options).min(top);
-        if !method.grows_to(own) || own <= answer.wanted {
+        if !method.grows_to(own) || own <= answer.wanted && !boots {
             return;
         }
         match resource {

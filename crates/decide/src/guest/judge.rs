@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use vm_autoscale_model::{
-    Amount, Cores, CpuMethod, GuestKind, Limits, MethodState, Mib, Missing, Mode, Moment, Reading,
-    Reason, Resource, Size, Verdict, VmView,
+    Amount, Cores, CpuMethod, GuestKind, Limits, Method, MethodState, Mib, Missing, Mode, Moment,
+    Reading, Reason, Resource, Size, Verdict, VmView,
 };
 
 use super::adjustment::{AdjustmentSizes, is_held_below};
@@ -387,7 +387,7 @@ impl Evaluation<'_> {
 
         // A VM below its minimum does not wait for the cooldown.
         let enters = range.out_of_range_reason(method, &self.current);
-        let at_once = is_under_pressure || enters.is_some();
+        let at_once = is_under_pressure || enters.is_some() || answer.reason == Reason::JustStarted;
         let grown = self.grow(vm, method, to.max(least), at_once, learned)?;
         let why = enters.unwrap_or(answer.reason);
         let reason = match last {
@@ -419,9 +419,13 @@ impl Evaluation<'_> {
         at_once: bool,
         learned: &Learned,
     ) -> Result<Size, Reason> {
-        if let Some(reason) = &method.no_grow {
-            return Err(reason.clone());
-        }
+        let to = match &method.no_grow {
+            None => to,
+            Some(Reason::Booting) if method.grows_to(method.configured_size(vm)) => {
+                to.min(method.configured_size(vm))
+            }
+            Some(reason) => return Err(reason.clone()),
+        };
         let to = if method.method == live::memory_method(vm) {
             self.limit_live_growth(vm, method, to, at_once, learned)?
         } else {
@@ -611,6 +615,10 @@ impl Evaluation<'_> {
         }
         if let Some(until) = watch_end {
             return Err(Reason::Watching { until });
+        }
+        // Programs count the vCPUs once, when they start.
+        if method.method == Method::Vcpus && vm.cpu.is_booting {
+            return Err(Reason::Booting);
         }
         self.check_cooldown(vm, method, false, cooldown, learned)
     }

@@ -22,6 +22,7 @@ pub(crate) mod proposal;
 mod range;
 pub(crate) mod request;
 pub(crate) mod surplus;
+mod unplugging;
 pub(crate) mod watchdog;
 
 use std::borrow::Cow;
@@ -74,7 +75,8 @@ pub(crate) fn proposals(
         let users = snapshot.limits.get(&vm.id);
         let shrinks_always = selected.map_or([false; 2], |own| {
             let admins = own.with_admin_limits(users.map(|users| users.admin).unwrap_or_default());
-            Resource::ALL.map(|r| admins.shrinks_always(r, &settings.ledger))
+            Resource::ALL
+                .map(|r| admins.shrinks_always(r, &vm.configured_options, &settings.ledger))
         });
         let own =
             selected.map(|own| users.map_or(Cow::Borrowed(own), |users| own.with_limits(users)));
@@ -177,6 +179,8 @@ impl<'a> Evaluation<'a> {
         let mut proposal = self.judge(vm, resource, findings, learned);
         if resource == Resource::Cpu {
             self.allow_for_offline_vcpus(vm, &mut proposal, learned);
+            self.guard_vcpus(vm, &mut proposal, learned);
+            proposal.restores_vcpus = self.would_boot_reduced(vm);
         }
         proposal.priority = self.vm_settings().priority;
         proposal.is_automatic = self.vm_settings().mode == Mode::Auto;

@@ -48,14 +48,9 @@ impl Evaluation<'_> {
         }
 
         let may_retry = ignored.may_retry(self.now);
-        // The guest would not get back a configured vCPU that is unplugged now.
-        proposal.target.take_if(|(method, to)| {
-            if method.grows_to(*to) {
-                return !may_retry;
-            }
-            *to = to.max(configured);
-            !method.shrinks_to(*to)
-        });
+        proposal
+            .target
+            .take_if(|(method, to)| method.grows_to(*to) && !may_retry);
         if proposal.target.is_none()
             && proposal.recommended.is_none()
             && vm.running_changes.is_empty()

@@ -12,6 +12,7 @@ use super::measure::{WITHOUT_CPU_METHOD, cpu_need};
 use super::methods::UsableMethod;
 use super::request::{Demand, Grant, Request};
 use super::surplus::Surplus;
+use super::unplugging::Unplugging;
 use crate::learned::{Failures, Learned};
 
 /// The proposal for one resource of one VM, made without regard to the other VMs.
@@ -65,6 +66,10 @@ pub(crate) struct Proposal {
     pub(crate) surplus: Option<Surplus>,
     /// The scale-up that the guest gets from idle memory of the node.
     pub(crate) cache_request: Option<CacheRequest>,
+    /// The limit of a shrink, if the guest may leave vCPUs offline.
+    pub(super) unplugging: Option<Box<Unplugging>>,
+    /// Whether the file of the stopped VM is to get its configured vCPUs back.
+    pub(crate) restores_vcpus: bool,
     /// The time of the reading, if this reading calls for a shrink.
     pub(crate) low_reading: Option<Moment>,
     /// The time of the reading, if this reading allows reclaiming from the VM.
@@ -124,6 +129,7 @@ impl Proposal {
             reason,
             misses_own_size: false,
             leaves_vcpus_offline: false,
+            keeps_vcpus: false,
             small_cache: None,
             outlook: None,
             peaks: Vec::new(),
@@ -157,6 +163,8 @@ impl Proposal {
             adjustment_if_refused: None,
             surplus: None,
             cache_request: None,
+            unplugging: None,
+            restores_vcpus: false,
             low_reading: None,
             reclaimable_reading: None,
             question: None,

@@ -1,13 +1,15 @@
-//! The vCPUs that a guest leaves offline, and when to try again.
+//! Whether a guest brings plugged vCPUs online, and when to try again if it does not.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use vm_autoscale_model::{ChangeResult, Method, Moment, Outcome, OutcomeCause, VmView};
+use vm_autoscale_model::{ChangeResult, Method, Moment, Outcome, OutcomeCause, Reason, VmView};
 
 /// The minutes until the next plug, after the first ignored one and after each further one.
 const RETRY_MINUTES: [u64; 4] = [2, 10, 30, 60];
+/// The time until a guest that needs no more vCPUs is tested again.
+const TEST_AGAIN_AFTER: Duration = Duration::from_secs(24 * 3600);
 /// The time after which vCPUs count as ignored although no change has reported that, as after a restart of the agent.
 const OFFLINE_FOR: Duration = Duration::from_secs(60);
 
@@ -15,6 +17,10 @@ const OFFLINE_FOR: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct OfflineVcpus {
     pub ignored: Option<IgnoredPlug>,
+    /// Whether an unplugged vCPU comes back. It is false once the guest has lacked a configured vCPU, and stays so over a power cycle,
+    /// because another test could cost it that vCPU again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub comes_back: Option<bool>,
     /// The first of the consecutive readings with offline vCPUs.
     #[serde(skip)]
     since: Option<Moment>,
@@ -39,7 +45,13 @@ impl IgnoredPlug {
 
 impl OfflineVcpus {
     pub(crate) fn is_empty(&self) -> bool {
-        self.ignored.is_none()
+        self.ignored.is_none() && self.comes_back.is_none()
+    }
+
+    /// Whether the agent may plug a vCPU that the guest does not need.
+    pub(crate) fn may_test(&self, now: Moment) -> bool {
+        self.ignored
+            .is_none_or(|last| now.since(last.at) >= TEST_AGAIN_AFTER)
     }
 
     fn note_ignored(&mut self, plugged: u32, running: u32, at: Moment) {
@@ -52,6 +64,7 @@ impl OfflineVcpus {
             at,
             earlier,
         });
+        self.comes_back.take_if(|comes_back| *comes_back);
     }
 
     pub(crate) fn record_change(&mut self, done: &ChangeResult) {
@@ -60,7 +73,12 @@ impl OfflineVcpus {
                 self.note_ignored(plugged, running, done.at)
             }
             Outcome::Applied if done.change.method == Method::Vcpus && done.change.grows() => {
-                *self = Self::default()
+                // A kernel that has yet to start counts a new vCPU like all others.
+                let is_proof = done.change.reason != Reason::JustStarted;
+                *self = Self {
+                    comes_back: is_proof.then_some(true).or(self.comes_back),
+                    ..Self::default()
+                };
             }
             _ => {}
         }
@@ -72,6 +90,13 @@ impl OfflineVcpus {
         };
         let running = plugged.saturating_sub(vm.cpu.idle).max(1);
         let is_settled = vm.running_changes.is_empty();
+        let configured = vm
+            .configured_options
+            .vcpus
+            .unwrap_or(vm.configured_options.max_vcpus);
+        if self.ignored.is_some_and(|last| last.running < configured) {
+            self.comes_back = Some(false);
+        }
         self.ignored.take_if(|last| {
             last.at = last.at.min(now);
             // A power cycle can have brought the guest agent.

@@ -59,7 +59,7 @@ pub(crate) struct ResourceLearned {
     /// The OOM kills in the guest. `None` for CPU.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) kills: Option<Kills>,
-    /// The vCPUs that the guest has left offline. Empty for memory.
+    /// Whether the guest brings plugged vCPUs online. Empty for memory.
     #[serde(default, skip_serializing_if = "OfflineVcpus::is_empty")]
     pub(crate) offline_vcpus: OfflineVcpus,
     /// The target of the balloon or of the memory limit. Empty for CPU.
@@ -210,6 +210,7 @@ impl ResourceLearned {
         self.watched = ObservationTime::default();
         self.keep_cache_until = None;
         self.balloon = BalloonState::default();
+        self.offline_vcpus = OfflineVcpus::default();
         self.lead = None;
         self.cache_growth = None;
         self.no_cache_growth_until = None;

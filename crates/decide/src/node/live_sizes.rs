@@ -99,7 +99,7 @@ pub(crate) fn live_sizes(
                 .configured_options
                 .balloon
                 .unwrap_or(vm.memory.configured),
-            FileUpdate::StopAutoBallooning => size_at_start(vm),
+            FileUpdate::StopAutoBallooning | FileUpdate::RestoreVcpus => size_at_start(vm),
         };
         learned
             .state_mut(vm.id, Resource::Memory)
@@ -107,6 +107,9 @@ pub(crate) fn live_sizes(
             .record_file_update(written);
         all.file_updates.push((vm.id, update));
     }
+    let stopped = proposals.iter().filter(|p| p.restores_vcpus);
+    all.file_updates
+        .extend(stopped.map(|p| (p.verdict.vm, FileUpdate::RestoreVcpus)));
     let mut at_stop = returns_at_stop(proposals, node.map_or(Size::ZERO, NodeMemory::spare));
     at_stop.retain(|change| all.live_size(change).is_some_and(|live| !live.is_lasting));
     Reclaimed { at_stop, ..all }

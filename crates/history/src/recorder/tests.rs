@@ -53,6 +53,7 @@ fn decision(after: Duration, cpu: Option<f64>, memory: Option<f64>) -> (Snapshot
             reason: Reason::Fits,
             misses_own_size: false,
             leaves_vcpus_offline: false,
+            keeps_vcpus: false,
             small_cache: None,
             outlook: None,
             peaks: Vec::new(),

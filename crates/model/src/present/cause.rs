@@ -100,6 +100,7 @@ impl fmt::Display for MethodObstacle {
             Self::UnplugOff => {
                 f.write_str("memory.unplug is off: DIMMs are plugged, not unplugged")
             }
+            Self::OfflineVcpus => f.write_str("the guest leaves new vCPUs offline, so it keeps its configured ones"),
             Self::KeepsVcpus => f.write_str("the guest does not release vCPUs"),
             Self::KeepsDimms => f.write_str("the guest does not release DIMMs"),
             Self::Offline(offline) => {

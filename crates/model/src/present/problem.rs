@@ -251,10 +251,11 @@ pub fn verdict_problem(verdict: &Verdict, host: &HostLimits) -> Option<String> {
             format!("the NUMA nodes to which the VM is bound have {free} free")
         }
         Reason::Unmeasured { why } => unchanged_resource(verdict.resource, why),
-        // The built-in setting, the configured minimum and a change of the method are no problems.
+        // The built-in setting, the configured minimum and a change of the method are no problems. Offline vCPUs have their own.
         Reason::NoMethod {
             why:
                 MethodObstacle::UnplugOff
+                | MethodObstacle::OfflineVcpus
                 | MethodObstacle::BalloonMinimum(_)
                 | MethodObstacle::PreviousMethod,
         } => return None,

@@ -37,6 +37,7 @@ macro_rules! just_changed {
             | Reason::CutShort { .. }
             | Reason::LastChange { .. }
             | Reason::JustStarted
+            | Reason::TestsVcpus
             | Reason::UnderMemoryPressure { .. }
             | Reason::CacheTooSmall { .. }
             | Reason::AboveThreshold { .. }
@@ -104,6 +105,7 @@ impl Reason {
                 why.sentence(kind, now)
             ),
             Self::JustStarted => format!("the {guest} was just started, so it grows towards its configured size"),
+            Self::TestsVcpus => "tests whether the guest brings a new vCPU online, before any configured one is taken".to_owned(),
             Self::CutShort { why, wanted, by } => {
                 let asks = match why.as_ref() {
                     // This reason names the size itself.

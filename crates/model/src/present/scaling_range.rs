@@ -34,9 +34,16 @@ impl ScalingRange {
                  Run {prepare}, or remove `prepare: true`."
             ),
             Gap::PowerCycle { then } => format!("{reach}. Run `qm reboot {vm}`{}.", gain(*then)),
-            Gap::OfflineVcpus => format!(
-                "{reach}: the guest leaves new vCPUs offline. Run this in the guest: `{ADD_UDEV_RULE}`"
-            ),
+            Gap::OfflineVcpus => {
+                let keeps = if self.shrinks_always && self.min < self.size {
+                    ", so the agent takes none away"
+                } else {
+                    ""
+                };
+                format!(
+                    "{reach}: the guest leaves new vCPUs offline{keeps}. Run this in the guest: `{ADD_UDEV_RULE}`"
+                )
+            }
             Gap::NeedsCpuLimit => format!(
                 "{reach}: Proxmox VE plugs vCPUs only into Linux. {}.",
                 cpu_limit_offer(vm)

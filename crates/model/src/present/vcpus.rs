@@ -19,7 +19,7 @@ pub fn cpu_limit_offer(vm: VmId) -> String {
 /// The problem of a guest that has ignored plugged vCPUs.
 pub fn offline_vcpus(vm: VmId) -> String {
     format!(
-        "the guest leaves new vCPUs offline, so it gets no more CPU; the agent tries again later. Run this in the guest: \
+        "the guest leaves new vCPUs offline, so it keeps its configured number; the agent tries again later. Run this in the guest: \
          `{ADD_UDEV_RULE}`. Alternatively, {}",
         cpu_limit_offer(vm)
     )

@@ -8,7 +8,7 @@ use serde::Serialize;
 #[derive(strum::IntoStaticStr, strum::VariantArray)]
 #[strum(serialize_all = "snake_case")]
 pub enum GuestAgentUse {
-    /// Bring plugged vCPUs online in a VM whose preparation has announced that, and nothing else.
+    /// Bring plugged vCPUs online in a prepared VM and in one from which the agent takes vCPUs, and nothing else.
     Auto,
     /// None.
     Off,
@@ -29,7 +29,7 @@ impl GuestAgentUse {
         matches!(self, Self::Read | Self::Online)
     }
 
-    /// Whether the agent may bring the vCPUs of a prepared VM online.
+    /// Whether the agent may bring vCPUs online.
     pub fn onlines_vcpus(self) -> bool {
         matches!(self, Self::Auto | Self::Online)
     }

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::{Budgets, PolicyKind, VmSettings};
-use crate::{LedgerSettings, Prices, RelativeLimits, Resource, Window};
+use crate::{ConfiguredOptions, LedgerSettings, Prices, RelativeLimits, Resource, Window};
 
 /// When a guest goes below its configured size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -28,16 +28,23 @@ impl Shrink {
 
 impl VmSettings {
     /// Whether `resource` goes below the configured size also on a node with free capacity. With `auto`, it does for a guest that is
-    /// billed, or has a budget, a minimum or another policy than `adaptive`, also in a window of its schedule.
+    /// billed, or has a budget, a minimum below its `configured` size or another policy than `adaptive`, also in a window of its schedule.
     ///
     /// The settings must be the admin's, without the limits of users.
-    pub fn shrinks_always(&self, resource: Resource, ledger: &LedgerSettings) -> bool {
+    pub fn shrinks_always(
+        &self,
+        resource: Resource,
+        configured: &ConfiguredOptions,
+        ledger: &LedgerSettings,
+    ) -> bool {
         let of_resource = match resource {
             Resource::Cpu => self.cpu.rule.shrink,
             Resource::Memory => self.memory.rule.shrink,
         };
         match (of_resource, self.shrink) {
-            (Shrink::Auto, Shrink::Auto) => self.is_billed(ledger) || self.is_sized_by_admin(),
+            (Shrink::Auto, Shrink::Auto) => {
+                self.is_billed(ledger) || self.is_sized_by_admin(configured)
+            }
             (Shrink::Auto, chosen) | (chosen, _) => chosen == Shrink::Always,
         }
     }
@@ -48,14 +55,31 @@ impl VmSettings {
         self.budget != Budgets::default() || prices.any(|(_, prices)| *prices != Prices::default())
     }
 
-    fn is_sized_by_admin(&self) -> bool {
+    fn is_sized_by_admin(&self, configured: &ConfiguredOptions) -> bool {
         let is_other = |policy| policy != PolicyKind::Adaptive;
-        self.has_minimum()
+        self.has_minimum_below(configured)
             || is_other(self.policy)
             || self
                 .schedule
                 .iter()
                 .any(|window| window.sets.policy.is_some_and(is_other))
+    }
+
+    fn has_minimum_below(&self, configured: &ConfiguredOptions) -> bool {
+        if !self.has_minimum() {
+            return false;
+        }
+        let (own, plain) = (self.for_guest(configured), configured.unprepared());
+        let in_windows = own
+            .schedule
+            .iter()
+            .map(|window| (window.sets.cpu_min, window.sets.memory_min));
+        in_windows
+            .chain([(own.cpu.min, own.memory.min)])
+            .any(|(cpu, memory)| {
+                cpu.is_some_and(|min| plain.cpu_size().is_none_or(|size| min < size))
+                    || memory.is_some_and(|min| min < plain.most_memory())
+            })
     }
 
     /// Whether a minimum is set for any resource, also in a window of the schedule.

@@ -89,7 +89,10 @@ pub fn has_served(event: &EventKind) -> bool {
     };
     let has_other_cause = matches!(
         done.change.reason.cause(),
-        Reason::GetsBack { .. } | Reason::JustStarted | Reason::OutsideLimits { .. }
+        Reason::GetsBack { .. }
+            | Reason::JustStarted
+            | Reason::TestsVcpus
+            | Reason::OutsideLimits { .. }
     );
     done.outcome.moved() && done.change.grows() && !has_other_cause
 }

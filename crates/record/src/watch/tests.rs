@@ -43,6 +43,7 @@ impl Life {
             reason: reason.clone(),
             misses_own_size: false,
             leaves_vcpus_offline: false,
+            keeps_vcpus: false,
             small_cache: None,
             outlook: None,
             peaks: Vec::new(),

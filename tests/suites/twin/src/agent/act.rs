@@ -404,14 +404,22 @@ impl Executor {
                 return Err(refused("qm failed"));
             }
             Phase::Begun | Phase::Checks | Phase::TriesSoftLimit => {
-                if world.has(Trouble::Pause) || !world.vm(id).runs() {
-                    return Err(skipped("paused, or the guest does not run".to_owned()));
+                let is_for_stopped = task.purpose == Purpose::Record(FileUpdate::RestoreVcpus);
+                if world.has(Trouble::Pause) || world.vm(id).runs() == is_for_stopped {
+                    return Err(skipped(
+                        "paused, or the guest has stopped or started".to_owned(),
+                    ));
                 }
                 authorize(&world.files, &node(), change.vm, moment(now))
                     .map_err(|why| skipped(why.to_string()))?;
-                if task.purpose == Purpose::Record(FileUpdate::RestoreBalloon) {
+                if is_for_stopped || task.purpose == Purpose::Record(FileUpdate::RestoreBalloon) {
+                    let restore = if is_for_stopped {
+                        OwnedConfig::restore_vcpus
+                    } else {
+                        OwnedConfig::restore_balloon
+                    };
                     OwnedConfig::read(&world.files, &node(), change.vm)
-                        .and_then(|guest| guest.restore_balloon(&world.files, moment(now)))
+                        .and_then(|guest| restore(&guest, &world.files, moment(now)))
                         .map_err(|why| skipped(why.to_string()))?;
                     world.read_config(id);
                     update_notes(world, id, &Occasion::AfterCommand);
