@@ -61,7 +61,6 @@ pub(super) fn check_raise(
     snapshot: &Snapshot,
     now: Moment,
 ) -> Result<(), Reason> {
-    check_migration(vm)?;
     // A pause must not cause an OOM kill in a guest whose memory the agent has reclaimed.
     let runs_out = is_running_out(vm, method, state);
     if !(runs_out && state.balloon.is_agents(vm)) {
@@ -112,7 +111,9 @@ fn check_pause(snapshot: &Snapshot) -> Result<(), Reason> {
     by.map_or(Ok(()), |by| Err(Reason::Paused { by }))
 }
 
-/// pvestatd leaves the balloon of a migrating VM alone too (AutoBalloon.pm: compute_alg1).
+/// A migrating VM is about to free all of its memory, and pvestatd leaves its balloon alone too (AutoBalloon.pm: compute_alg1). A scale-up
+/// goes on, because the guest runs here until the end, and the balloon's target moves with it (QEMU: hw/virtio/virtio-balloon.c:
+/// vmstate_virtio_balloon_device).
 fn check_migration(vm: &VmView) -> Result<(), Reason> {
     let lock = vm.lock.clone().filter(|lock| lock == "migrate");
     lock.map_or(Ok(()), |lock| Err(Reason::Locked { lock }))
