@@ -58,6 +58,7 @@ fn vm(number: u32, name: &str) -> VmState {
         pending: Vec::new(),
         can: Capabilities::none("not looked at here"),
         keeps_vcpus: false,
+        last_boot: Default::default(),
         auto_ballooning: false,
         ranges: Default::default(),
         configured_memory: None,

@@ -18,9 +18,11 @@ use super::{
 use crate::diagnose::{measure, unknown_profile};
 use vm_autoscale_api::Managed;
 use vm_autoscale_cluster::{Mounted, OwnedConfig};
+use vm_autoscale_config::WrittenLimit;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    AdminLimits, Bound, Cores, CpuMethod, Gap, Mib, RequestedLimits, Resource, VmId,
+    AdminLimits, AmbiguousLimit, Bound, Cores, CpuMethod, Gap, Mib, RequestedLimits, Resource,
+    Settings, VmId,
 };
 use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs};
 
@@ -40,17 +42,17 @@ pub(super) struct Args {
     #[arg(long, value_name = "CORES", value_parser = size::<Bound<Cores>>, conflicts_with = "cpu")]
     max_cpu: Option<Bound<Cores>>,
     /// Let idle guests shrink to this: 2GiB, or 50% of the configured size
-    #[arg(long, value_name = "SIZE", value_parser = size::<Bound<Mib>>, conflicts_with = "memory")]
-    min_memory: Option<Bound<Mib>>,
+    #[arg(long, value_name = "SIZE", value_parser = size::<WrittenLimit<Mib>>, conflicts_with = "memory")]
+    min_memory: Option<WrittenLimit<Mib>>,
     /// Let busy guests grow to this: 16GiB, or 150% of the configured size
-    #[arg(long, value_name = "SIZE", value_parser = size::<Bound<Mib>>, conflicts_with = "memory")]
-    max_memory: Option<Bound<Mib>>,
+    #[arg(long, value_name = "SIZE", value_parser = size::<WrittenLimit<Mib>>, conflicts_with = "memory")]
+    max_memory: Option<WrittenLimit<Mib>>,
     /// Both CPU limits as a range: 2..200%. An end that is left out is removed, so `--cpu ..` removes both limits
     #[arg(long, value_name = "MIN..MAX", value_parser = limits::<Bound<Cores>>, hide_short_help = true)]
     cpu: Option<RequestedLimits<Bound<Cores>>>,
     /// Both memory limits as a range: 2GiB..150%; `--memory ..` removes both limits
-    #[arg(long, value_name = "MIN..MAX", value_parser = limits::<Bound<Mib>>, hide_short_help = true)]
-    memory: Option<RequestedLimits<Bound<Mib>>>,
+    #[arg(long, value_name = "MIN..MAX", value_parser = limits::<WrittenLimit<Mib>>, hide_short_help = true)]
+    memory: Option<RequestedLimits<WrittenLimit<Mib>>>,
     /// How the guests get more CPU. `cpulimit` needs nothing in a VM and also serves Windows, but throttles it, and licences can count all of its cores; `auto` returns to the configuration
     #[arg(long, value_name = "METHOD")]
     cpu_method: Option<CpuMethod>,
@@ -62,11 +64,16 @@ pub(super) struct Args {
 impl Args {
     /// The message about a minimum above its maximum.
     pub(super) fn contradiction(&self) -> Option<String> {
-        reversed("cpu", self.min_cpu, self.max_cpu).or(reversed(
-            "memory",
-            self.min_memory,
-            self.max_memory,
-        ))
+        let [min, max] = [self.min_memory, self.max_memory].map(|limit| Some(limit?.bound));
+        reversed("cpu", self.min_cpu, self.max_cpu).or(reversed("memory", min, max))
+    }
+
+    /// The minimum and the maximum of the memory, whichever options have them.
+    fn memory_limits(&self) -> [Option<WrittenLimit<Mib>>; 2] {
+        self.memory
+            .map_or([self.min_memory, self.max_memory], |range| {
+                [range.min, range.max]
+            })
     }
 }
 
@@ -80,7 +87,9 @@ pub(super) struct ManagedGuests {
 }
 
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
-    let selected = args.selection.resolve_for_change(layout)?;
+    let selected = args
+        .selection
+        .resolve_for_change(layout, Settings::exclusion)?;
     let failures = selected.not_here();
     if args.selection.single().is_some() {
         let guest = selected.here.first().ok_or_else(|| failures.concat())?;
@@ -125,8 +134,13 @@ fn opt_in(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<Managed
     let path = format!("guests/{}/{}/manage", guest.kind.key(), guest.id);
     let stored = || stored_limits(layout, guest);
     let cpu = from_ends(args.min_cpu, args.max_cpu, || Ok(stored()?.cpu))?;
-    let memory = from_ends(args.min_memory, args.max_memory, || Ok(stored()?.memory))?;
-    let (cpu, memory) = (cpu.or(args.cpu), memory.or(args.memory));
+    check_units(args, layout, guest)?;
+    let [min, max] = args.memory_limits().map(|limit| Some(limit?.bound));
+    let memory = match args.memory {
+        Some(_) => Some(RequestedLimits { min, max }),
+        None => from_ends(min, max, || Ok(stored()?.memory))?,
+    };
+    let cpu = cpu.or(args.cpu);
     let has_maximum =
         cpu.is_some_and(|it| it.max.is_some()) || memory.is_some_and(|it| it.max.is_some());
     if has_maximum && io::stdin().is_terminal() && io::stderr().is_terminal() {
@@ -142,6 +156,23 @@ fn opt_in(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<Managed
         fields["cpu_method"] = json!(method);
     }
     agent::send_command(layout, Method::POST, &path, fields)
+}
+
+/// Refuses a limit of the memory that looks like a percentage without its sign. The stored limit would no longer show that.
+fn check_units(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<(), Failure> {
+    let bare = args.memory_limits().map(|limit| limit?.bare);
+    if AmbiguousLimit::of_memory(bare, Mib(u64::MAX)).is_none() {
+        return Ok(());
+    }
+    let (files, node, id) = (Mounted::new(layout.clone()), guest.node.clone(), guest.id);
+    let configured =
+        etc_pve::with_deadline(move || OwnedConfig::read(&files, &node, id))??.configured;
+    match AmbiguousLimit::of_memory(bare, configured.most_memory()) {
+        Some(limit) => {
+            Err(format!("nothing was changed: {}", limit.sentence(Resource::Memory)).into())
+        }
+        None => Ok(()),
+    }
 }
 
 /// Asks before a maximum takes from `guest` what it needs now.

@@ -8,7 +8,7 @@ use super::{Failure, etc_pve, other_nodes, read_active_settings};
 use vm_autoscale_config::{Scalar, Tag};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::present::unknown_guest;
-use vm_autoscale_model::{GuestKind, NodeName, VmId, VmPattern};
+use vm_autoscale_model::{Candidate, Exclusion, GuestKind, NodeName, Settings, VmId, VmPattern};
 use vm_autoscale_pve::{Datacenter, VmConfig, VmList, node_name, pmxcfs};
 use words::Guests;
 
@@ -95,7 +95,11 @@ impl Selection {
     ///
     /// # Errors
     /// As [`Self::resolve`].
-    pub(super) fn resolve_for_change(&self, layout: &Layout) -> Result<Selected, Failure> {
+    pub(super) fn resolve_for_change(
+        &self,
+        layout: &Layout,
+        exclusion: for<'s> fn(&'s Settings, &Candidate<'_>) -> Option<Exclusion<'s>>,
+    ) -> Result<Selected, Failure> {
         let mut selected = self.resolve(layout)?;
         let (selection, root) = (self.clone(), layout.clone());
         let without_excluded = move || {
@@ -107,7 +111,7 @@ impl Selection {
                     let text = pmxcfs::read_vm_config(&root, &guest.node, guest.id);
                     let config = VmConfig::parse(&text.ok().flatten().unwrap_or_default());
                     let candidate = datacenter.candidate(guest.id, &config);
-                    selection.names(guest) || settings.exclusion(&candidate).is_none()
+                    selection.names(guest) || exclusion(&settings, &candidate).is_none()
                 });
             }
             selected

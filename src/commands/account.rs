@@ -17,6 +17,7 @@ use vm_autoscale_host::pools;
 use vm_autoscale_model::{MemoryAccount, Mib, NodeName, Settings, VmId, lock};
 use vm_autoscale_observe::{Readings, snapshot_of_node};
 use vm_autoscale_plans::HeldMemory;
+use vm_autoscale_record::State;
 
 /// The longest wait for a decision. One normally begins within a second.
 const DECIDES_WITHIN: Duration = Duration::from_secs(15);
@@ -139,7 +140,7 @@ impl Context {
     }
 }
 
-/// The account from one reading of `node`. It lacks the memory that a daemon holds. Blocks.
+/// The account from one reading of `node`. It has the boots that a daemon has seen, but lacks the memory that it holds. Blocks.
 ///
 /// # Errors
 /// The memory of the node or the list of its guests cannot be read.
@@ -149,7 +150,11 @@ pub(crate) fn account_without_daemon(
     settings: &Settings,
 ) -> Account {
     let snapshot = snapshot_of_node(layout, node)?;
-    let plan = decide::plan(&snapshot, &mut Learned::default(), settings, snapshot.at);
+    let known = State::read(&layout.state_file())
+        .map(|state| state.vms)
+        .unwrap_or_default();
+    let mut learned = Learned::with_boots(known.iter().map(|vm| (vm.vmid, vm.last_boot)));
+    let plan = decide::plan(&snapshot, &mut learned, settings, snapshot.at);
     plan.account.map_err(|why| why.to_string())
 }
 

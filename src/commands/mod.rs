@@ -23,6 +23,7 @@ mod release;
 mod repair;
 pub(crate) mod rightsize;
 mod run;
+mod selections;
 mod tag_rights;
 mod user_settings;
 mod users;

@@ -43,6 +43,16 @@ impl queue::Queue {
         waiting.map(|(vm, _)| *vm).collect()
     }
 
+    /// The prepared VMs of this node.
+    pub(super) fn prepared_vms(&self) -> Vec<VmId> {
+        let prepared = self
+            .next_starts
+            .found
+            .iter()
+            .filter(|(_, found)| found.is_prepared);
+        prepared.map(|(vm, _)| *vm).collect()
+    }
+
     /// The clones of scaled-down guests whose configured size is recorded only in their notes.
     pub(crate) fn reduced_copies(&self) -> Vec<ReducedCopy> {
         let copy = |(vm, found): (&VmId, &Aftermath)| {

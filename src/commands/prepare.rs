@@ -3,9 +3,11 @@
 use super::run::{problem, run_command};
 use super::{Context, Daemon, offline, queue, records};
 use vm_autoscale_api::{ApiProblem, CommandResult, Prepared, ProblemCode, Request};
+use vm_autoscale_host::pools;
 use vm_autoscale_model::present::detail::NOTHING_TO_SET;
-use vm_autoscale_model::{Actor, Command, DeflateOnOom, VmId};
+use vm_autoscale_model::{Actor, Command, Correction, DeflateOnOom, VmId};
 use vm_autoscale_plans::{Prepare, PrepareOrder, Refusal, UndoPrepare};
+use vm_autoscale_pve::packages::hibernation_warning;
 
 pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: PrepareOrder, is_undo: bool) {
     let (vm, is_root) = (order.vm, request.by == Actor::Root);
@@ -50,7 +52,7 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: PrepareOrd
     });
 }
 
-/// Prepares `vm` because of `prepare: true`, and calls `then` with the reason of a failure.
+/// Makes the preparation or the correction that is due in `vm`, and calls `then` with the reason of a failure.
 pub(super) fn start_automatic(
     daemon: &mut dyn Daemon,
     vm: VmId,
@@ -59,7 +61,7 @@ pub(super) fn start_automatic(
     let context = daemon.context();
     let work = async move {
         let mut command = Prepare::automatic(vm);
-        run_command(&context, vm, &mut command)
+        run(&context, vm, &mut command)
             .await
             .map(|()| command.prepared)
     };
@@ -102,9 +104,30 @@ pub(super) async fn prepare(
     is_preview: bool,
 ) -> Result<Prepared, ApiProblem> {
     let mut command = Prepare::new(order, is_preview);
-    let ran = run_command(context, order.vm, &mut command).await;
+    let ran = run(context, order.vm, &mut command).await;
     ran.map(|()| command.prepared)
         .map_err(|why| failed(order.vm, why))
+}
+
+/// Runs `command`, and logs what its answer does not tell.
+async fn run(context: &Context, vm: VmId, command: &mut Prepare) -> Result<(), Refusal> {
+    run_command(context, vm, command).await?;
+    let corrections = &command.corrections;
+    let undoes_ceiling = corrections
+        .iter()
+        .any(|it| matches!(it, Correction::CeilingUndone { .. }));
+    match Correction::sentence(corrections, vm) {
+        Some(line) if undoes_ceiling => tracing::warn!(VMID = vm.get(), "VM {vm}: {line}"),
+        Some(line) => tracing::info!(VMID = vm.get(), "VM {vm}: {line}"),
+        None => {}
+    }
+    if command.prepared.done && !command.prepared.pending.is_empty() {
+        let layout = context.layout.clone();
+        if let Ok(Some(warning)) = pools::PLANS.run(move || hibernation_warning(&layout)).await {
+            tracing::warn!(VMID = vm.get(), "VM {vm}: {warning}");
+        }
+    }
+    Ok(())
 }
 
 /// Takes back what `prepare` has changed in `vm`.

@@ -11,6 +11,7 @@ use super::apply::Applying;
 use super::next_start::{self, NextStarts};
 use super::ranges::{self, Ranges};
 use super::repair::Repairs;
+use super::selections::{self, Selections};
 use super::{Daemon, records, release};
 use vm_autoscale_api::{ApiProblem, CommandResult, ProblemCode, Request};
 use vm_autoscale_model::present::detail;
@@ -58,6 +59,7 @@ pub(crate) struct Queue {
     pub(crate) account: Arc<SharedAccount>,
     pub(super) next_starts: NextStarts,
     pub(crate) ranges: Ranges,
+    pub(super) selections: Selections,
 }
 
 impl Default for Queue {
@@ -76,6 +78,7 @@ impl Default for Queue {
             account: Arc::default(),
             next_starts: NextStarts::default(),
             ranges: Ranges::default(),
+            selections: Selections::default(),
         }
     }
 }
@@ -214,6 +217,7 @@ pub(crate) fn decided(daemon: &mut dyn Daemon, snapshot: &Snapshot, recommended:
     }
     next_start::check_changed(daemon);
     ranges::follow(daemon, snapshot);
+    selections::compare_if_due(daemon);
 }
 
 /// Starts the commands that need not wait any longer, and the attempts of releases that are due.

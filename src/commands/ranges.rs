@@ -1,5 +1,5 @@
 //! Keeps the requested and the reachable range of each managed guest, writes their changes to the journal, and starts the
-//! preparations that `prepare: true` asks for.
+//! preparations and the corrections that are due.
 //!
 //! A guest is assessed when something has changed on which its ranges depend. That uses the readings of the last tick, and
 //! reads /etc/pve in a thread of its own.
@@ -15,10 +15,10 @@ use super::next_start::{is_free, state_of};
 use super::{Context, Daemon, assess, prepare, queue};
 use vm_autoscale_host::pools;
 use vm_autoscale_model::{
-    CapabilityCause, ConfiguredOptions, Gap, GuestKind, MemoryAccount, Power, Reason, Resource,
-    ScalingRange, Settings, Snapshot, UserLimits, VmId, VmView,
+    CapabilityCause, ConfiguredOptions, Gap, GuestKind, LastBoot, MemoryAccount, Power, Reason,
+    Resource, ScalingRange, Settings, Snapshot, UserLimits, VmId, VmView,
 };
-use vm_autoscale_plans::Assessment;
+use vm_autoscale_plans::{Assessment, Due};
 use vm_autoscale_pve::VmConfig;
 use vm_autoscale_record::{HourlyWarnings, State, without_numbers};
 
@@ -27,6 +27,8 @@ const AT_A_TIME: usize = 32;
 /// The pause after a failed assessment or preparation, and before a guest with a gap is assessed again. A gap also depends on
 /// the other nodes and on the schedule.
 const AGAIN_AFTER: Duration = Duration::from_secs(60);
+/// The pause after a failed correction, which another edit or the start of the VM can have crossed.
+const CORRECT_AGAIN_AFTER: Duration = Duration::from_secs(10);
 
 /// The ranges of the managed guests of this node.
 #[derive(Default)]
@@ -51,7 +53,7 @@ struct GuestRanges {
     logged: BTreeMap<Resource, String>,
     /// Whether the guest was managed at the start of the agent, which would otherwise log two lines for each guest.
     is_from_start: bool,
-    is_preparation_due: bool,
+    due: Option<Due>,
     failed: Option<Instant>,
 }
 
@@ -64,6 +66,7 @@ struct Facts {
     obstacles: [Option<Discriminant<CapabilityCause>>; 3],
     leaves_vcpus_offline: bool,
     is_ceiling_too_high: bool,
+    last_boot: Option<LastBoot>,
 }
 
 /// A configuration that is cheap to compare as long as the observer has not read it again.
@@ -134,14 +137,16 @@ pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
         if !is_free(daemon, vm.id) || matches!(vm.power, Power::Unknown(_)) {
             continue;
         }
-        let has_rested = guest
-            .failed
-            .is_none_or(|failed| now >= failed + AGAIN_AFTER);
-        if guest.is_preparation_due
-            && has_rested
-            && to_prepare.is_none()
-            && may_prepare(vm, snapshot)
-        {
+        let may_start = |due: Due| {
+            let pause = if due == Due::Correction {
+                CORRECT_AGAIN_AFTER
+            } else {
+                AGAIN_AFTER
+            };
+            guest.failed.is_none_or(|failed| now >= failed + pause)
+                && may_prepare(vm, due, snapshot)
+        };
+        if to_prepare.is_none() && guest.due.is_some_and(may_start) {
             to_prepare = Some(vm.id);
             continue;
         }
@@ -201,6 +206,7 @@ fn facts(
         obstacles: [&vm.can.vcpus, &vm.can.balloon, &vm.can.dimm]
             .map(|can| can.obstacle().map(discriminant)),
         leaves_vcpus_offline: daemon.state()?.leaves_vcpus_offline(vm.id),
+        last_boot: account.map(|account| account.last_boot(vm.id)),
         is_ceiling_too_high: account.is_some_and(|account| {
             account.is_ceiling_too_high(
                 vm.id,
@@ -211,8 +217,8 @@ fn facts(
     })
 }
 
-/// Whether nothing forbids a change of `vm`. A guest that boots waits, so that one preparation covers its memory too.
-fn may_prepare(vm: &VmView, snapshot: &Snapshot) -> bool {
+/// Whether nothing forbids a change of `vm`. A preparation waits for the end of a boot, so that it covers the memory too.
+fn may_prepare(vm: &VmView, due: Due, snapshot: &Snapshot) -> bool {
     let cluster = &snapshot.cluster;
     cluster.quorate.get() == Some(true)
         && cluster.pause.is_none()
@@ -220,7 +226,7 @@ fn may_prepare(vm: &VmView, snapshot: &Snapshot) -> bool {
         && vm.hold.is_none()
         && vm.unreadable.is_none()
         && matches!(vm.power, Power::Running | Power::Stopped)
-        && !vm.cpu.is_booting
+        && (due == Due::Correction || !vm.cpu.is_booting)
 }
 
 /// Prepares one VM at a time, which leaves the other slots for `qm` to the scale-ups.
@@ -232,7 +238,7 @@ fn start_preparation(daemon: &mut dyn Daemon, vm: VmId) {
         let ranges = &mut daemon.queue().ranges;
         ranges.is_preparing = false;
         if let Some(guest) = ranges.guests.get_mut(&vm) {
-            guest.is_preparation_due = false;
+            guest.due = None;
             guest.failed = failure.as_ref().map(|_| Instant::now());
         }
         if let Some(why) = failure
@@ -242,7 +248,7 @@ fn start_preparation(daemon: &mut dyn Daemon, vm: VmId) {
         {
             tracing::warn!(
                 VMID = vm.get(),
-                "VM {vm} is not prepared: {why}; the agent tries again every minute"
+                "VM {vm} is not prepared: {why}; the agent tries again within a minute"
             );
         }
     });
@@ -258,15 +264,16 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
     let Some(facts) = &guest.facts else {
         return;
     };
-    guest.is_preparation_due = assessment.is_preparation_due();
+    guest.due = assessment.due();
     let mut ranges = assessment.reach.ranges;
     for range in &mut ranges {
         if facts.leaves_vcpus_offline {
             range.note_offline_vcpus(vm);
         }
-        // A power cycle is not worth a line, and offline vCPUs are logged as a problem.
+        // A power cycle is not worth a line, a preparation has its own, and offline vCPUs are logged as a problem.
         let is_passing = match range.gap {
-            Some(Gap::Unknown { .. } | Gap::OfflineVcpus) => true,
+            Some(Gap::Unknown { .. } | Gap::PreparationDue | Gap::OfflineVcpus) => true,
+            _ if guest.due == Some(Due::Correction) => true,
             _ => !runs && !range.needs_attention,
         };
         if is_passing {
@@ -276,7 +283,7 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
             Some(logged) => logged != range.text,
             None => !guest.is_from_start || range.needs_attention || range.max > range.size,
         };
-        if is_news && range.needs_attention && range.gap != Some(Gap::PreparationDue) {
+        if is_news && range.needs_attention {
             tracing::warn!(VMID = vm.get(), "{kind} {vm}: {}", range.text);
         } else if is_news {
             tracing::info!(VMID = vm.get(), "{kind} {vm}: {}", range.text);

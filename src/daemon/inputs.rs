@@ -19,7 +19,7 @@ use vm_autoscale_cluster::{AgentReport, GuestSpent, View};
 use vm_autoscale_decide as decide;
 use vm_autoscale_history::Recorder;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{ClusterFindings, Problem, Settings, UnresponsiveParts, VmId};
+use vm_autoscale_model::{ClusterFindings, Problem, Selector, Settings, UnresponsiveParts, VmId};
 use vm_autoscale_observe::{Observer, Readings};
 use vm_autoscale_record::State;
 
@@ -144,6 +144,7 @@ impl Inputs {
         let settled = state.filter(|_| process.began.elapsed() >= SETTLED);
         report.load = settled.map(cluster::load);
         report.spent.clone_from(&self.spent_here);
+        report.selector = Some(Selector::of(&config.settings));
         report.set_interval(config.settings.check_interval);
         if let Some(state) = state {
             // A report is written only with quorum, but the problem stays open for a while if the quorum comes and goes.

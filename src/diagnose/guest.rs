@@ -228,8 +228,12 @@ pub(super) async fn examine(
         || gains.iter().any(|gain| scaling.demands(gain.resource()));
     let mut attention = warnings(&found, &scaling, &ranges, needs_advice);
     if settings.ignores_excluding_tag(&candidate) {
+        let effect = match settings.exclusion_from_commands(&candidate) {
+            Some(_) => "stops only `rightsize` and `prepare`",
+            None => "has no effect",
+        };
         attention.push(format!(
-            "the tag {EXCLUDING_TAG} has no effect, because any user of the guest could escape its limits or its bill with it; \
+            "the tag {EXCLUDING_TAG} {effect}, because any user of the guest could escape its limits or its bill with it; \
              use select.exclude, or register the tag in the options of the datacenter"
         ));
     }

@@ -9,14 +9,15 @@ use super::imported::imported_limits;
 use super::opt_in::{name_opt_in_hint, tag_opt_in_hint};
 use super::overcommit::{beyond_safe_limit, refilled_huge_pages, slow_zfs_cache};
 use super::{failed, failure, leftovers};
-use vm_autoscale_cluster::{self as cluster, HaStatus, Mounted};
+use vm_autoscale_cluster::{self as cluster, HaStatus, Mounted, SelectionDifferences};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_metrics::skipped_servers;
 use vm_autoscale_model::{Finding, NodeName, Settings, Subject, VmId};
 use vm_autoscale_notify as notify;
 use vm_autoscale_observe::unreadable_items;
 use vm_autoscale_pve::health::{self, Check};
-use vm_autoscale_pve::{CommandLimits, Datacenter, Pvesh, pmxcfs};
+use vm_autoscale_pve::packages::hibernation_warning;
+use vm_autoscale_pve::{CommandLimits, Datacenter, Pvesh, VmConfig, pmxcfs};
 use vm_autoscale_record::State;
 
 /// All findings.
@@ -96,11 +97,14 @@ impl DoctorReport {
             attention.extend(overcommit.into_iter().flatten());
             attention.extend(crate::self_test::leftover_warnings(layout, node));
             attention.extend(imported_limits(layout, &settings));
+            attention
+                .extend(hibernation_warning(layout).map(|text| Finding::new(Subject::Node, text)));
             check_settings(layout, &settings, &datacenter, &mut checks, &mut notes);
         }
         let unused = super::unused::unused_sections(layout, &settings).into_iter();
         let unused = unused.filter(|(vm, of, _)| of == node && only.is_none_or(|only| only == *vm));
         attention.extend(unused.map(|(vm, _, why)| Finding::new(Subject::guest(vm), why)));
+        attention.extend(selected_only_here(layout, node, &settings, &vms));
         let mut findings = Vec::new();
         let account = std::sync::OnceLock::new();
         for vm in &vms {
@@ -140,6 +144,31 @@ impl DoctorReport {
             vms: findings,
         }
     }
+}
+
+/// The warning about those of `vms` that the agent of another node would not manage.
+fn selected_only_here(
+    layout: &Layout,
+    node: &NodeName,
+    settings: &Settings,
+    vms: &[VmId],
+) -> Option<Finding> {
+    let read = |vm: &VmId| {
+        Some((
+            *vm,
+            VmConfig::parse(&pmxcfs::read_vm_config(layout, node, *vm).ok()??),
+        ))
+    };
+    let configs = Vec::from_iter(vms.iter().filter_map(read));
+    let guests = configs.iter().map(|(vm, config)| (*vm, config));
+    let warning =
+        SelectionDifferences::find::<notify::Settings>(layout, settings, guests)?.warning()?;
+    let subject = if let [vm] = vms {
+        Subject::guest(*vm)
+    } else {
+        Subject::Unknown
+    };
+    Some(Finding::new(subject, warning))
 }
 
 /// Checks the services of the node, the files of `vms`, and the status of HA.

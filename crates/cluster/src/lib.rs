@@ -27,6 +27,7 @@ mod released;
 mod report;
 pub mod restore;
 mod round;
+mod selections;
 mod settings;
 mod unacquired;
 mod user_settings;
@@ -52,7 +53,7 @@ pub use notes::{
 pub use overview::{NodeOverview, Overview, VmOverview};
 pub use preparation::{
     Conflict, NextStart, OwnedConfig, PreparedRange, Repair, Resize, ResizeLimits, ResizeOutcome,
-    ResizePlan, rightsized,
+    ResizePlan, SizeEdit, rightsized,
 };
 pub use read_only::{DryRunChanges, ReadOnly};
 pub use release_requests::{
@@ -61,6 +62,7 @@ pub use release_requests::{
 pub use released::{mark_released, released_path};
 pub use report::{AgentReport, GuestSpent, Load, LoadSum, ReportedProblem, digest};
 pub use round::{AppliedChange, Arrival, Round, View};
+pub use selections::SelectionDifferences;
 pub use settings::{
     ActiveSettings, SharedSettings, active_settings, active_settings_with, read_active_settings,
     read_settings, text_digest,

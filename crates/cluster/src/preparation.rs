@@ -4,6 +4,7 @@
 //! agent. The *configured* one is what the admin chose; the baseline keeps it while the agent overrides it. A *pending*
 //! one becomes active at the next power cycle.
 
+mod edited;
 mod next_start;
 mod origin;
 mod percentage_base;
@@ -12,6 +13,7 @@ mod resize;
 mod undo;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 
 use crate::authorization::{Denied, is_verbatim, read_config_text, unlocked_config_with_text};
 use crate::baseline::Baseline;
@@ -20,7 +22,7 @@ use crate::facts::VmFacts;
 use crate::files::{FilesError, SharedFiles, config_path};
 use crate::notes::with_line;
 use percentage_base::Sizes;
-use record::{PreparedOption, Record, Values, Written};
+use record::{Changes, PreparedOption, Record, Values, Written};
 use vm_autoscale_host::clock;
 use vm_autoscale_model::{
     ConfiguredOptions, Identity, Method, Moment, NodeName, OutcomeCause, Resource, Setting,
@@ -30,8 +32,9 @@ use vm_autoscale_pve::advice::deflation;
 use vm_autoscale_pve::config_file::ConfigLines;
 use vm_autoscale_pve::{VmConfig, start_rules};
 
+pub use edited::SizeEdit;
 pub use next_start::{Conflict, NextStart, Repair};
-pub(super) use origin::Preparations;
+pub(super) use origin::{Preparations, may_be_copy};
 pub use record::PreparedRange;
 pub(super) use record::{PREPARED, remove_record};
 pub use resize::{Resize, ResizeLimits, ResizeOutcome, ResizePlan, rightsized};
@@ -75,6 +78,8 @@ pub struct OwnedConfig {
     pub configured: ConfiguredOptions,
     /// The record of these sizes; `None` if no agent has changed the guest.
     pub baseline: Option<Baseline>,
+    /// The preparation of the VM of which this one is a copy, once it was looked for.
+    source: OnceLock<Option<Changes>>,
 }
 
 impl OwnedConfig {
@@ -104,6 +109,7 @@ impl OwnedConfig {
             configured,
             at,
             baseline,
+            source: OnceLock::new(),
         }
     }
 
@@ -164,12 +170,14 @@ impl OwnedConfig {
         }
         self.follow_rollback(&mut record);
         let is_same = Identity::new(&record.uuid, &record.uid).can_be(self.config.identity());
-        Ok(Record {
+        let mut record = Record {
             uuid: self.config.uuid.clone(),
             uid: self.config.uid.clone(),
             created: self.config.created,
             ..if is_same { record } else { Record::default() }
-        })
+        };
+        self.inherit(files, &mut record);
+        Ok(record)
     }
 
     /// The record, without options if the VM is not prepared.
@@ -185,8 +193,20 @@ impl OwnedConfig {
 
     /// Whether `prepare` set the configured value of the option `name`.
     fn has_pending(&self, record: &Record, name: &str) -> bool {
-        let option = record.changes.options.get(name);
-        option.is_some_and(|option| option.was_pending(self.configured_value(name).as_deref()))
+        self.has_value_of(&record.changes, name)
+    }
+
+    /// Whether the guest has a value of `prepare` at its next start.
+    ///
+    /// # Errors
+    /// The record cannot be read.
+    pub(crate) fn is_prepared(&self, files: &impl SharedFiles) -> Result<bool, FilesError> {
+        let record = self.preparation(files)?;
+        Ok(record
+            .changes
+            .options
+            .keys()
+            .any(|name| self.has_pending(&record, name)))
     }
 
     /// The options whose pending values `rightsize`, an undo or a repair has written.
@@ -229,7 +249,7 @@ impl OwnedConfig {
         record.write(files, self.vm)
     }
 
-    /// The limits for which the VM was last prepared. After an undo, none counts as blocked, so that none is tried again.
+    /// The limits for which the VM was last prepared. After an undo, none counts as blocked or lowered, so that none is tried again.
     ///
     /// # Errors
     /// The record cannot be read.
@@ -240,6 +260,7 @@ impl OwnedConfig {
         let mut record = self.record(files)?;
         for range in record.ranges.values_mut() {
             range.was_blocked &= !record.changes.is_undone;
+            range.lowered.take_if(|_| record.changes.is_undone);
         }
         Ok(record.ranges)
     }
@@ -254,7 +275,7 @@ impl OwnedConfig {
         ranges: &BTreeMap<Resource, PreparedRange>,
     ) -> Result<(), FilesError> {
         let mut record = self.record(files)?;
-        record.ranges.extend(ranges);
+        record.ranges.extend(ranges.clone());
         record.changes.onlines_vcpus |= ranges
             .get(&Resource::Cpu)
             .is_some_and(|it| it.method == Method::Vcpus);

@@ -7,7 +7,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use vm_autoscale_model::failover::NodeOffer;
-use vm_autoscale_model::{Amount, BudgetUse, Format, Moment, NodeName, Stored, VmId, sanitize};
+use vm_autoscale_model::{
+    Amount, BudgetUse, Format, Moment, NodeName, Selector, Stored, VmId, sanitize,
+};
 
 use super::files::{FilesError, NODES, SharedFiles, report_path};
 
@@ -68,6 +70,20 @@ pub struct AgentReport {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]
     pub offer: Option<Arc<NodeOffer>>,
+    /// The guests that the agent would manage; `None` up to version 0.5.0, and for rules that this version cannot read.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "if_readable"
+    )]
+    #[schemars(skip)]
+    pub selector: Option<Selector>,
+}
+
+fn if_readable<'de, D: serde::Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Selector>, D::Error> {
+    Ok(serde_json::from_value(serde_json::Value::deserialize(deserializer)?).ok())
 }
 
 /// A problem of a node or of one of its guests.
@@ -139,6 +155,7 @@ impl AgentReport {
             problems: Vec::new(),
             releases: BTreeMap::new(),
             offer: None,
+            selector: None,
         }
     }
 
@@ -169,6 +186,7 @@ impl AgentReport {
         Self {
             spent: Vec::new(),
             offer: None,
+            selector: None,
             ..self.clone()
         }
     }

@@ -11,8 +11,8 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use super::section::{Section, Spanned};
-use super::units::Scalar;
-use vm_autoscale_model::{Bound, Cores, Mib, Percent, PolicyKind, Settings, VmSettings};
+use super::units::{Scalar, WrittenLimit};
+use vm_autoscale_model::{Cores, Mib, Percent, PolicyKind, Settings, VmSettings};
 
 /// Usage is sampled every second, so shorter intervals are useless.
 const INTERVAL: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(3600);
@@ -121,11 +121,11 @@ impl<S: Default + 'static> Key<S> {
     }
 
     /// An optional limit within `range`. `built_in` describes the default.
-    fn limit<T: KeyValue + PartialOrd>(
+    fn limit<T: KeyValue + Copy + PartialOrd>(
         name: &'static str,
         range: RangeInclusive<T>,
         built_in: &str,
-        set: fn(&mut S, Bound<T>),
+        set: fn(&mut S, WrittenLimit<T>),
     ) -> Self {
         let read = move |section: &mut Section<'_>, key| section.bound(key, range.clone());
         Self::new(name, built_in.to_owned(), read, set)
@@ -158,8 +158,11 @@ macro_rules! field {
 
 /// The function to set the optional limit at a path.
 macro_rules! limit {
-    ($($path:ident).+, $percentage:ident) => {
-        |settings, value| (settings.$($path).+, settings.relative.$percentage) = value.split()
+    ($($path:ident).+, $percentage:ident $(, $bare:ident)?) => {
+        |settings, limit| {
+            (settings.$($path).+, settings.relative.$percentage) = limit.bound.split();
+            $(settings.relative.$bare = limit.bare;)?
+        }
     };
 }
 
@@ -183,14 +186,14 @@ pub(super) static VM: LazyLock<Vec<Key<VmSettings>>> = LazyLock::new(|| {
             "memory.min",
             MEMORY,
             QUARTER,
-            limit!(memory.min, memory_min),
+            limit!(memory.min, memory_min, bare_memory_min),
         )
         .also_in_windows(),
         Vm::limit(
             "memory.max",
             MEMORY,
             CONFIGURED,
-            limit!(memory.max, memory_max),
+            limit!(memory.max, memory_max, bare_memory_max),
         )
         .also_in_windows(),
         Vm::with_range("memory.headroom", PERCENTAGE, field!(memory.rule.headroom)),

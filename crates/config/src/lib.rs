@@ -32,7 +32,7 @@ pub use old_tool::OldTool;
 pub use provenance::{Effective, EffectiveVm, EffectiveWindow, NoProfile, Origin, Provenance};
 pub use resolve::DEFAULT_PROFILE;
 pub use section::{Section, Spanned, SpannedList, ValueOrSection};
-pub use units::{Choice, Scalar, Tag};
+pub use units::{Choice, Scalar, Tag, WrittenLimit};
 
 /// The YAML reader, for the importer of the predecessor's file.
 pub mod tree {

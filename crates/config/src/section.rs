@@ -25,6 +25,7 @@ use super::parse::{Entry, Node, Value};
 use super::provenance::{Effective, Origin};
 use super::report::{Diagnostics, QUOTE, Unknown, path_of};
 use super::units::Scalar;
+use super::units::WrittenLimit;
 use vm_autoscale_model::{Bound, sanitize};
 
 /// The keys that had another name in an earlier release: section, key and former name. A file can use either name.
@@ -90,12 +91,12 @@ impl<'a> Section<'a> {
     }
 
     /// The value of `key`: a percentage, or a size within `range`.
-    pub(super) fn bound<T: Scalar + PartialOrd>(
+    pub(super) fn bound<T: Scalar + Copy + PartialOrd>(
         &mut self,
         key: &'static str,
         range: RangeInclusive<T>,
-    ) -> Option<Spanned<Bound<T>>> {
-        self.within(key, &range, |bound| match bound {
+    ) -> Option<Spanned<WrittenLimit<T>>> {
+        self.within(key, &range, |limit: &WrittenLimit<T>| match &limit.bound {
             Bound::Size(size) => range.contains(size),
             Bound::Percentage(_) => true,
         })

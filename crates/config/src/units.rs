@@ -12,6 +12,7 @@ mod names;
 mod span;
 mod vm_pattern;
 
+pub use bound::WrittenLimit;
 pub(super) use names::ProfileName;
 pub use names::Tag;
 

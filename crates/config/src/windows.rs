@@ -155,6 +155,14 @@ pub(super) fn in_effect<'a>(profile: &str, layers: &[&'a Layer]) -> Vec<(&'a Win
                 cpu_max: own.relative.cpu_max.filter(|_| from_it("cpu.max")),
                 memory_min: own.relative.memory_min.filter(|_| from_it("memory.min")),
                 memory_max: own.relative.memory_max.filter(|_| from_it("memory.max")),
+                bare_memory_min: own
+                    .relative
+                    .bare_memory_min
+                    .filter(|_| from_it("memory.min")),
+                bare_memory_max: own
+                    .relative
+                    .bare_memory_max
+                    .filter(|_| from_it("memory.max")),
             },
         };
         (sets != Overrides::default()).then(|| (window, window.window(sets)))

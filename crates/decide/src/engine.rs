@@ -18,6 +18,7 @@ use crate::{gates, guest};
 /// changed. The caller reports the outcome of each change with [`Learned::record_outcome`].
 pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now: Moment) -> Plan {
     learned.begin(now);
+    learned.note_arrivals(snapshot);
     let by_hand = hold_methods_moved_by_hand(snapshot, learned, settings, now);
     let mut memory = NodeMemory::new(snapshot, &settings.host, learned, now);
     let pressure = memory

@@ -2,6 +2,7 @@
 
 mod backoff;
 mod blocked;
+mod boots;
 mod budget;
 mod cache_growth;
 mod capacity;

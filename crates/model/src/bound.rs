@@ -7,7 +7,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Amount, ConfiguredOptions, Cores, CpuMethod, Mib, Overrides, RequestedLimits, VmSettings,
+    AmbiguousLimits, Amount, ConfiguredOptions, Cores, CpuMethod, Mib, Overrides, RequestedLimits,
+    VmSettings,
 };
 
 /// A percentage of a guest's configured size, in whole percent: `150%`.
@@ -113,12 +114,18 @@ pub struct RelativeLimits {
     pub memory_min: Option<Percentage>,
     /// The most memory.
     pub memory_max: Option<Percentage>,
+    /// The least memory, if it was written without a unit, and so may be meant as a percentage.
+    #[serde(skip)]
+    pub bare_memory_min: Option<Mib>,
+    /// The same for the most memory.
+    #[serde(skip)]
+    pub bare_memory_max: Option<Mib>,
 }
 
 impl RelativeLimits {
     /// Whether no limit is a percentage.
     pub fn is_empty(&self) -> bool {
-        *self == Self::default()
+        [self.cpu_min, self.cpu_max, self.memory_min, self.memory_max] == [None; 4]
     }
 
     /// Fills the minimums and maximums that have no size yet.
@@ -133,14 +140,19 @@ impl RelativeLimits {
             *limit = limit.or_else(|| Some(percentage?.of_cpu(unprepared.cpu_size()?)));
         }
         let [min, max] = memory;
-        let size = configured.most_memory();
-        *min = min.or_else(|| {
-            Some(
-                self.memory_min?
-                    .of_memory(unprepared.most_memory().min(size)),
-            )
-        });
-        *max = max.or_else(|| Some(self.memory_max?.of_memory(size)));
+        // The balloon of a prepared VM also has the overhead of its ceiling, which only a maximum below 100 % takes away.
+        let balloon = configured.most_memory();
+        let size = unprepared.most_memory().min(balloon);
+        let most = |percentage: Percentage| {
+            let most = percentage.of_memory(size);
+            if most >= size {
+                most.max(balloon)
+            } else {
+                most
+            }
+        };
+        *min = min.or_else(|| Some(self.memory_min?.of_memory(size)));
+        *max = max.or(self.memory_max.map(most));
     }
 }
 
@@ -192,9 +204,11 @@ impl AdminLimits {
         }
         if let Some(min) = self.memory.and_then(|memory| memory.min) {
             (own.memory.min, own.relative.memory_min) = min.split();
+            own.relative.bare_memory_min = None;
         }
         if let Some(max) = self.memory.and_then(|memory| memory.max) {
             (own.memory.max, own.relative.memory_max) = max.split();
+            own.relative.bare_memory_max = None;
         }
     }
 }
@@ -220,7 +234,7 @@ impl fmt::Display for AdminLimits {
 
 impl VmSettings {
     /// These settings with a size for each percentage, also in the windows. A percentage always refers to the
-    /// configured size, however often the guest has been resized.
+    /// configured size, however often the guest has been resized. A resource with an [ambiguous limit](crate::AmbiguousLimit) is off.
     ///
     /// The method `auto` moves `cores` of a container without a CPU limit with `prepare`, or if its maximum is a percentage or
     /// comes from `manage`. A number in a profile can be meant for its VMs only.
@@ -230,7 +244,9 @@ impl VmSettings {
             && (self.prepare || self.has_own_cpu_max || self.relative.cpu_max.is_some())
             && configured.cores.is_some()
             && configured.cpulimit.is_none();
+        let ambiguous = AmbiguousLimits::find(self, configured);
         if !moves_cores
+            && ambiguous == AmbiguousLimits::default()
             && self.relative.is_empty()
             && windows.all(|window| window.sets.relative.is_empty())
         {
@@ -240,6 +256,7 @@ impl VmSettings {
         if moves_cores {
             own.cpu.method = CpuMethod::Vcpus;
         }
+        ambiguous.switch_off(&mut own);
         let (cpu, memory) = (&mut own.cpu, &mut own.memory);
         own.relative.fill(
             configured,

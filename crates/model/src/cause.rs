@@ -168,6 +168,8 @@ pub enum FixedBy {
     CpuOff,
     /// `memory.method` is off.
     MemoryOff,
+    /// A limit looks like a percentage without its sign.
+    AmbiguousLimit,
     /// The VM has one core, and its maximum is one core.
     OneCore,
     /// The setting as an earlier version stored it.

@@ -33,18 +33,25 @@ impl Settings {
         by_entry.or_else(|| by_tag().then_some(Exclusion::Tag))
     }
 
-    /// Whether `vm` has [`EXCLUDING_TAG`] without effect. A tenant can set a tag that is not registered, so such a tag ends
+    /// The reason why `rightsize` and `prepare` leave the configured values of `vm` alone, if they do. That frees a guest from no limit,
+    /// so the tag also counts for a guest that stays managed because of its limits.
+    pub fn exclusion_from_commands(&self, vm: &Candidate<'_>) -> Option<Exclusion<'_>> {
+        let is_billed =
+            || matches!(self.opt_in(vm), Selection::Managed(own) if own.is_billed(&self.ledger));
+        let by_tag = || has_tag(vm.tags) && !self.is_held_by_registered_tag(vm) && !is_billed();
+        self.exclusion(vm)
+            .or_else(|| by_tag().then_some(Exclusion::Tag))
+    }
+
+    /// Whether `vm` stays managed although it has [`EXCLUDING_TAG`]. A tenant can set a tag that is not registered, so such a tag ends
     /// no bill, no opt-in by a registered tag, and no limits of a guest in `select.vms`, whether the configuration or a
     /// command has set them.
     pub fn ignores_excluding_tag(&self, vm: &Candidate<'_>) -> bool {
-        let registered = &vm.member.registered_tags;
-        if !has_tag(vm.tags) || has_tag(registered) {
+        if !has_tag(vm.tags) || has_tag(&vm.member.registered_tags) {
             return false;
         }
         let is_listed = self.select.listed(vm).is_some();
-        let is_held = registered
-            .iter()
-            .any(|tag| self.profile_of_tag(tag).is_some());
+        let is_held = self.is_held_by_registered_tag(vm);
         match self.opt_in(vm) {
             Selection::No => false,
             Selection::Unusable(_) => is_held || is_listed,
@@ -53,6 +60,11 @@ impl Settings {
                 is_held || own.is_billed(&self.ledger) || (is_listed && is_limited)
             }
         }
+    }
+
+    fn is_held_by_registered_tag(&self, vm: &Candidate<'_>) -> bool {
+        let mut registered = vm.member.registered_tags.iter();
+        registered.any(|tag| self.profile_of_tag(tag).is_some())
     }
 }
 
@@ -91,6 +103,13 @@ mod tests {
         vm.member.registered_tags = registered.map(str::to_owned).collect();
         let is_excluded = settings.exclusion(&vm).is_some();
         assert!(!is_excluded || settings.selection(&vm) == Selection::No);
+        let is_only_limited =
+            is_listed && !settings.profiles["default"].is_billed(&settings.ledger);
+        assert_eq!(
+            settings.exclusion_from_commands(&vm).is_some(),
+            is_excluded || is_only_limited,
+            "{tags}"
+        );
         is_excluded
     }
 

@@ -4,6 +4,7 @@
 //! Quantities have their unit in the type. A failed reading is [`Reading::Unknown`], never zero. This crate does not
 //! know the commands of Proxmox VE, imports no other crate and has no I/O.
 
+mod ambiguous_limit;
 mod amount;
 mod auto_ballooning;
 mod bound;
@@ -14,6 +15,7 @@ mod cluster;
 mod cluster_warning;
 mod command;
 mod configured;
+mod correction;
 mod event;
 mod exclusion;
 pub mod failover;
@@ -69,6 +71,7 @@ mod topic;
 mod user_settings;
 pub mod weekly;
 
+pub use ambiguous_limit::{AmbiguousLimit, AmbiguousLimits};
 pub use amount::{Amount, Resource, memory_margin, pressure_margin};
 pub use auto_ballooning::AutoBallooning;
 pub use bound::{AdminLimits, Bound, Percentage, RelativeLimits};
@@ -84,6 +87,7 @@ pub use command::{
     Actor, Command, CommandOutcome, CommandRecord, ExpectedChange, PauseScope, REASON_MAX,
 };
 pub use configured::{ConfiguredOptions, SizeOption, SizeValue};
+pub use correction::Correction;
 pub use event::{Day, Event, EventKind, Severity, VmRef};
 pub use exclusion::{EXCLUDING_TAG, Exclusion};
 pub use figures::{
@@ -103,7 +107,9 @@ pub use ledger::{
 };
 pub use limits::Limits;
 pub use memory_account::MemoryAccount;
-pub use memory_demand::{AutoBallooned, MakeRoomRequest, MemoryDemand, NextStart, RunPhase};
+pub use memory_demand::{
+    AutoBallooned, LastBoot, MakeRoomRequest, MemoryDemand, NextStart, RunPhase,
+};
 pub use method::{Method, QEMU_THREADS};
 pub use method_state::{MethodState, Stops};
 pub use moment::{Moment, milliseconds};
@@ -131,7 +137,7 @@ pub use release_warning::{ReleaseWarning, Released};
 pub use resizing::{GuestReach, LeftOut, Reach, SizesSet};
 pub use scaling_range::{Gap, ScalingRange};
 pub use schedule::{CurrentSettings, Days, Overrides, TimeOfDay, Window, Zone};
-pub use select::{Candidate, Membership, Select, TrustTags, VmPattern};
+pub use select::{Candidate, Membership, Select, Selector, TrustTags, VmPattern};
 pub use settings::{
     Budgets, Caps, Cooldown, CpuMethod, CpuSettings, Damping, FailoverFit, GuestAgentUse,
     HostLimits, MOST_CHANGES, MemoryMethod, MemorySettings, MetricsSettings, Mode, PolicyKind,

@@ -45,7 +45,9 @@ impl Limits {
         let cpu_max = settings.cpu.max.unwrap_or(cores);
         let memory_max = settings.memory.max.unwrap_or(configured.memory);
         let base = base_of_minimum(configured, settings);
+        // A guest that is configured below the quarter keeps its size.
         let least = Mib(base.memory.0 / 4)
+            .min(configured.most_memory())
             .max(least_memory(base.kind).min(base.memory))
             .max(base.balloon.unwrap_or_default());
         Self {

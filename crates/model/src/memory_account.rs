@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{Mib, Size, VmId};
+use crate::{LastBoot, Mib, Size, VmId};
 
 /// The memory of a node as one decision has counted it. Commands check their sizes against it, and compute no figure of
 /// their own.
@@ -27,12 +27,19 @@ pub struct MemoryAccount {
     pub peaks: BTreeMap<VmId, Mib>,
     /// The sizes of the other VMs of the node, which are all stopped.
     pub stopped: BTreeMap<VmId, Mib>,
+    /// The last boots of the VMs that have a ceiling, and of the others as far as they are known.
+    pub boots: BTreeMap<VmId, LastBoot>,
 }
 
 impl MemoryAccount {
     /// The memory that the node lacks for `more`, if any.
     pub fn lacks(&self, more: Mib) -> Option<Mib> {
         missing(more, self.free)
+    }
+
+    /// The last boot of `vm`.
+    pub fn last_boot(&self, vm: VmId) -> LastBoot {
+        self.boots.get(&vm).copied().unwrap_or_default()
     }
 
     /// The most that `vm` can take without asking, so that all other VMs still get their [`Self::peaks`]. A VM that `deflates` on OOM keeps

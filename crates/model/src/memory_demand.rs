@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::{Mib, Percent, VmId, VmView};
 
@@ -15,6 +15,9 @@ pub struct MemoryDemand {
     pub starting: Mib,
     /// The guests that run or are migrating in, and are not among the managed guests of this node.
     pub running: BTreeSet<VmId>,
+    /// Those of them that have migrated in or were resumed in the last minutes.
+    #[serde(skip)]
+    pub arrived: BTreeSet<VmId>,
     /// The memory with which each running VM of this node that is not managed is counted.
     #[serde(skip)]
     pub sizes: BTreeMap<VmId, Mib>,
@@ -55,28 +58,69 @@ impl MemoryDemand {
 pub struct NextStart {
     /// The size with which it starts.
     pub size: Mib,
-    /// The most that it can take without asking the agent, because of its ceiling.
-    pub unasked: Mib,
+    /// Its `memory`, if only the balloon holds it at that size.
+    pub ceiling: Option<Mib>,
+    /// Whether it has `deflate-on-oom`.
+    pub deflates: bool,
     /// Whether it starts with the node, or has a ceiling above its size.
     pub is_expected: bool,
 }
 
-impl NextStart {
-    /// The most that a VM with this `ceiling` can take without asking: a part of it while it boots, and all if it `deflates` on OOM.
-    pub fn unasked(ceiling: Mib, deflates: bool) -> Mib {
-        Mib::from_f64(ceiling.as_f64() * Self::fraction(deflates))
+/// What the agent has seen of the last boot of a VM. It tells how much of a ceiling the VM takes without asking.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema,
+)]
+#[serde(tag = "seen", rename_all = "snake_case")]
+pub enum LastBoot {
+    /// Nothing.
+    #[default]
+    Unknown,
+    /// The balloon driver has not answered.
+    NoDriver,
+    /// The VM already ran with a ceiling and a working driver when the agent first saw it.
+    Missed,
+    /// The VM has booted with a working driver.
+    Measured {
+        /// The memory that the boot has touched.
+        touched: Mib,
+        /// The `memory` of the VM at that boot.
+        memory: Mib,
+    },
+}
+
+impl LastBoot {
+    /// A guest that touches this fraction clears all of its memory, as Linux does with `init_on_free=1`.
+    const NEARLY_ALL: f64 = 0.9;
+
+    /// Whether this is [`Self::Unknown`].
+    pub fn is_unknown(&self) -> bool {
+        *self == Self::Unknown
     }
 
-    /// The highest ceiling with which a VM can take no more than `unasked`.
-    pub fn highest_ceiling(unasked: Mib, deflates: bool) -> Mib {
-        Mib::from_f64(unasked.as_f64() / Self::fraction(deflates))
+    /// Whether the balloon driver is known to work.
+    pub fn has_driver(self) -> bool {
+        matches!(self, Self::Missed | Self::Measured { .. })
     }
 
-    fn fraction(deflates: bool) -> f64 {
-        if deflates {
-            1.0
-        } else {
-            MemoryDemand::FILLS_BEFORE_BALLOON
+    /// The most that the VM can take of a `ceiling` without asking: what it touches while it boots, and all if it `deflates` on OOM.
+    pub fn unasked(self, ceiling: Mib, deflates: bool) -> Mib {
+        Mib::from_f64(ceiling.as_f64() * self.fraction(deflates))
+    }
+
+    /// The highest ceiling with which the VM can take no more than `unasked`.
+    pub fn highest_ceiling(self, unasked: Mib, deflates: bool) -> Mib {
+        Mib::from_f64(unasked.as_f64() / self.fraction(deflates))
+    }
+
+    fn fraction(self, deflates: bool) -> f64 {
+        match self {
+            Self::Missed if !deflates => MemoryDemand::FILLS_BEFORE_BALLOON,
+            Self::Measured { touched, memory }
+                if !deflates && touched.as_f64() < memory.as_f64() * Self::NEARLY_ALL =>
+            {
+                touched.as_f64().max(1.0) / memory.as_f64()
+            }
+            _ => 1.0,
         }
     }
 }

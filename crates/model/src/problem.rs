@@ -30,6 +30,10 @@ pub enum Problem {
     Unmeasured(VmId, Resource),
     /// A guest does not bring plugged vCPUs online.
     OfflineVcpus(VmId),
+    /// A guest reports that its memory is full, but does not grow, because the node does not see that memory in use.
+    UnconfirmedNeed(VmId),
+    /// A prepared VM is not managed on this node, but would be on another one.
+    NotSelected(VmId),
     /// A VM cannot be read, or its settings are invalid.
     Unreadable(VmId),
     /// The policy program of a VM does not answer.
@@ -107,6 +111,8 @@ impl fmt::Display for Problem {
             Self::Unmeasured(vm, resource) => write!(f, "vm-{vm}-{}-unmeasured", resource.key()),
             Self::KeptSmall(vm, resource) => write!(f, "vm-{vm}-{}-reduced", resource.key()),
             Self::OfflineVcpus(vm) => write!(f, "vm-{vm}-cpu-offline"),
+            Self::UnconfirmedNeed(vm) => write!(f, "vm-{vm}-memory-unconfirmed"),
+            Self::NotSelected(vm) => write!(f, "vm-{vm}-selection"),
             Self::Unreadable(vm) => write!(f, "vm-{vm}-unreadable"),
             Self::Program(vm) => write!(f, "vm-{vm}-program"),
             Self::Failover(FailoverRisk::Memory) => f.write_str("failover"),
@@ -141,7 +147,9 @@ impl Problem {
             | Self::Unmeasured(_, resource)
             | Self::ChangeBlocked(_, resource) => Some(*resource),
             Self::OfflineVcpus(_) => Some(Resource::Cpu),
+            Self::UnconfirmedNeed(_) => Some(Resource::Memory),
             Self::Quorum
+            | Self::NotSelected(_)
             | Self::Unreadable(_)
             | Self::Program(_)
             | Self::Failover(_)
@@ -186,6 +194,8 @@ impl Problem {
             ["vm", id, key, "unmeasured"] => Some(Self::Unmeasured(vm(id)?, resource(key)?)),
             ["vm", id, key, "reduced"] => Some(Self::KeptSmall(vm(id)?, resource(key)?)),
             ["vm", id, "cpu", "offline"] => Some(Self::OfflineVcpus(vm(id)?)),
+            ["vm", id, "memory", "unconfirmed"] => Some(Self::UnconfirmedNeed(vm(id)?)),
+            ["vm", id, "selection"] => Some(Self::NotSelected(vm(id)?)),
             ["vm", id, "unreadable"] => Some(Self::Unreadable(vm(id)?)),
             ["vm", id, "program"] => Some(Self::Program(vm(id)?)),
             ["vm", id, "killed"] => Some(Self::Killed(Some(vm(id)?))),
@@ -238,6 +248,8 @@ mod tests {
             (Problem::Program(vm), "vm-101-program"),
             (Problem::Killed(Some(vm)), "vm-101-killed"),
             (Problem::OfflineVcpus(vm), "vm-101-cpu-offline"),
+            (Problem::UnconfirmedNeed(vm), "vm-101-memory-unconfirmed"),
+            (Problem::NotSelected(vm), "vm-101-selection"),
             (Problem::NextStart(vm), "vm-101-start"),
             (Problem::Rightsized(vm), "vm-101-rightsized"),
             (Problem::Killed(None), "oom-kill"),

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Resource, VmId};
+use crate::{AmbiguousLimit, Resource, VmId};
 
 /// The requested and the reachable range of one resource, in cores or MiB.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -64,6 +64,11 @@ pub enum Gap {
     NotAutomatic,
     /// The method is `off`.
     MethodOff,
+    /// The agent leaves the resource alone, because a limit looks like a percentage without its sign.
+    AmbiguousLimit {
+        /// The limit.
+        limit: AmbiguousLimit,
+    },
     /// No preparation helps.
     Blocked {
         /// The obstacle.

@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
-use super::VmId;
+use super::{Selection, Settings, VmId, VmSettings};
 
 /// The rules that select the managed guests.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Select {
     /// A VM with one of these tags is managed; `TAG-NAME` picks the profile NAME.
     pub tags: Vec<String>,
@@ -19,8 +19,40 @@ pub struct Select {
     pub exclude: Vec<VmPattern>,
 }
 
+/// The part of a node's settings from which other nodes can tell which guests it would manage.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Selector {
+    select: Select,
+    /// The names of the profiles, which tags can pick.
+    profiles: Vec<String>,
+}
+
+impl Selector {
+    /// The selector of a node with these `settings`.
+    pub fn of(settings: &Settings) -> Self {
+        Self {
+            select: settings.select.clone(),
+            profiles: settings.profiles.keys().cloned().collect(),
+        }
+    }
+
+    /// Whether the node would manage `vm`. The tag `no-autoscale` does not count, because its effect depends on further settings.
+    pub fn selects(&self, vm: &Candidate<'_>) -> bool {
+        let settings = Settings {
+            select: self.select.clone(),
+            profiles: self
+                .profiles
+                .iter()
+                .map(|name| (name.clone(), VmSettings::default()))
+                .collect(),
+            ..Settings::default()
+        };
+        self.select.excluded(vm).is_none() && settings.opt_in(vm) != Selection::No
+    }
+}
+
 /// The tags that can opt a guest in.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[derive(strum::Display, strum::IntoStaticStr, strum::VariantArray)]
 #[strum(serialize_all = "lowercase")]
@@ -32,7 +64,7 @@ pub enum TrustTags {
 }
 
 /// An entry of `select.vms` or `select.exclude`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum VmPattern {
     /// VMIDs from the first to the last.

@@ -105,6 +105,9 @@ pub struct VmSettings {
     /// The limits that are percentages of the guest's size. Each applies where `cpu` or `memory` has no size for it.
     #[serde(skip_serializing_if = "crate::RelativeLimits::is_empty")]
     pub relative: crate::RelativeLimits,
+    /// The limits for which [`Self::for_guest`] has switched a resource off.
+    #[serde(skip)]
+    pub ambiguous: crate::AmbiguousLimits,
     /// Whether `manage` has set `cpu.max` for this very guest.
     #[serde(skip)]
     pub has_own_cpu_max: bool,

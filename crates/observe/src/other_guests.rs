@@ -29,6 +29,8 @@ pub(super) struct OtherReading {
     size: Option<Mib>,
     /// Whether the guest is a VM that has just started or migrated in.
     pub(super) is_starting: bool,
+    /// Whether the guest ran before its QEMU process started.
+    is_resumed: bool,
     /// The memory that a running auto-ballooned VM occupies above its `balloon`.
     pub(super) above_minimum: Option<Mib>,
 }
@@ -40,8 +42,8 @@ pub(super) struct OtherGuest {
     read: Option<(Duration, OtherReading)>,
     /// The control group of a VM whose process was found with this pid file. Its files stay open.
     group: Option<Cgroup>,
-    /// The time at which the process was found, and its uptime then.
-    found: Option<(Duration, Duration)>,
+    /// The time at which the process was found, its uptime then, and whether it has resumed a guest.
+    found: Option<(Duration, Duration, bool)>,
     /// Whether the guest is known to have executed in that process.
     has_executed: bool,
 }
@@ -78,9 +80,13 @@ impl OtherGuest {
         };
         reading.size = configured_size(listed).filter(|_| reading.runs);
         if let (true, Some(group), Ok(config)) = (reading.runs, &self.group, &listed.config) {
-            let uptime = || QemuProcess::find(layout, vm).ok()??.uptime().ok();
-            self.found = self.found.or_else(|| Some((at, uptime()?)));
-            let uptime = (self.found).map_or(Duration::MAX, |(then, uptime)| {
+            let find = || {
+                let process = QemuProcess::find(layout, vm).ok()??;
+                Some((at, process.uptime().ok()?, process.is_resumed()))
+            };
+            self.found = self.found.or_else(find);
+            reading.is_resumed = self.found.is_some_and(|(.., is_resumed)| is_resumed);
+            let uptime = (self.found).map_or(Duration::MAX, |(then, uptime, _)| {
                 uptime + at.saturating_sub(then)
             });
             let phase = RunPhase::of(config.lock.as_deref(), uptime, || {
@@ -148,6 +154,7 @@ pub(super) fn sum(
         }
         if guest.is_starting {
             demand.starting = demand.starting + guest.resources.untouched;
+            demand.arrived.extend(guest.is_resumed.then_some(*vm));
         }
         if let Some(above_minimum) = guest.above_minimum {
             (sum.vms, sum.above_minimum) = (sum.vms + 1, sum.above_minimum + above_minimum);

@@ -1,14 +1,14 @@
 //! Applies the limits of a guest to its options and readings: what `prepare` would set, and how far the guest can scale.
 
-use vm_autoscale_cluster::SharedFiles;
+use vm_autoscale_cluster::{ResizePlan, SharedFiles};
 use vm_autoscale_model::{
     Actor, ConfiguredOptions, CpuMethod, Gap, GrowthRange, GuestAgentUse, GuestKind, GuestReach,
-    Limits, MemoryMethod, Method, Mode, Resource, Selection, UserLimits, VmSettings,
+    LastBoot, Limits, MemoryMethod, Method, Mode, Resource, Selection, UserLimits, VmSettings,
 };
-use vm_autoscale_observe::Inspection;
-use vm_autoscale_pve::Hotplug;
+use vm_autoscale_observe::{Inspection, VmReadings};
 use vm_autoscale_pve::advice::resize::size_of;
 use vm_autoscale_pve::guest_agent::has_guest_agent;
+use vm_autoscale_pve::{Hotplug, VmConfig};
 
 use crate::automatic::{self, Ranges};
 use crate::{Inputs, PrepareOrder, Refusal, ceiling, reach};
@@ -21,6 +21,28 @@ pub(super) struct Advised {
     pub(super) found: Inspection,
     /// The record for following the advice.
     pub(super) ranges: Ranges,
+    /// See [`ceiling::driver_obstacle`].
+    driver_obstacle: Option<&'static str>,
+}
+
+/// What the agent has to do by itself.
+#[derive(Debug, Clone)]
+pub(super) enum Automatic {
+    /// Make an edit the configured size, and record that the VM is prepared for these limits.
+    FollowEdit(Box<ResizePlan>, Ranges),
+    /// Take the ceiling from a VM without a balloon driver.
+    UndoCeiling,
+    /// Follow this advice.
+    Prepare(Box<Advised>),
+}
+
+/// The kind of change that the agent has to make in the options of a VM.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Due {
+    /// The guest is worse off than without a preparation until the change is made.
+    Correction,
+    /// The guest gains a range.
+    Preparation,
 }
 
 /// How far a guest can scale, and what would let it scale further.
@@ -31,8 +53,7 @@ pub struct Assessment {
     pub(super) growth: GrowthRange,
     /// The advice for all limits of the guest.
     pub(super) advised: Advised,
-    /// The advice that `prepare: true` has yet to follow.
-    pub(super) automatic: Option<Advised>,
+    pub(super) automatic: Option<Automatic>,
 }
 
 impl Assessment {
@@ -64,6 +85,9 @@ impl Assessment {
         let adviser = Adviser {
             inputs,
             settings: configured,
+            config: &guest.config,
+            configured: &guest.configured,
+            is_for_next_start: false,
             base,
             deflates: order.deflate_on_oom || guest.config.next().deflate_on_oom == Some(true),
             next: ConfiguredOptions {
@@ -72,7 +96,15 @@ impl Assessment {
             },
         };
         let advised = adviser.advise(&limits, order.only_needed, &Resource::ALL)?;
-        let mut gaps = Vec::new();
+        let blocked = |why: &str| {
+            (
+                Resource::Memory,
+                Gap::Blocked {
+                    why: why.to_owned(),
+                },
+            )
+        };
+        let mut gaps = Vec::from_iter(advised.driver_obstacle.map(blocked));
         let automatic = adviser.automatic(limits.clone(), &mut gaps)?;
 
         let own = &advised.own;
@@ -100,9 +132,12 @@ impl Assessment {
         })
     }
 
-    /// Whether the agent has to prepare the VM because of `prepare: true`.
-    pub fn is_preparation_due(&self) -> bool {
-        self.automatic.is_some()
+    /// The change that the agent has to make by itself.
+    pub fn due(&self) -> Option<Due> {
+        Some(match self.automatic.as_ref()? {
+            Automatic::FollowEdit(..) | Automatic::UndoCeiling => Due::Correction,
+            Automatic::Prepare(_) => Due::Preparation,
+        })
     }
 }
 
@@ -110,6 +145,11 @@ struct Adviser<'a, F> {
     inputs: &'a Inputs<'a, F>,
     /// The settings from the configuration.
     settings: &'a VmSettings,
+    /// The configuration for which advice is wanted, and its configured options.
+    config: &'a VmConfig,
+    configured: &'a ConfiguredOptions,
+    /// Whether the VM has that configuration only at its next start, so that the running guest does not restrict the advice.
+    is_for_next_start: bool,
     /// The options to which percentages refer.
     base: ConfiguredOptions,
     /// The configured options at the next start.
@@ -132,7 +172,7 @@ impl<F: SharedFiles> Adviser<'_, F> {
             .with_limits(limits)
             .for_guest(&self.base)
             .into_owned();
-        let config = guest.config.clone();
+        let config = self.config.clone();
         let places = self.inputs.places()?;
         if config.kind() == GuestKind::Lxc {
             let found = Inspection::of_container(guest.vm, config, places);
@@ -140,6 +180,7 @@ impl<F: SharedFiles> Adviser<'_, F> {
                 own,
                 found,
                 ranges: Ranges::new(),
+                driver_obstacle: None,
             });
         }
         let is_left_out = |resource| {
@@ -153,22 +194,52 @@ impl<F: SharedFiles> Adviser<'_, F> {
             wanted.memory.method = MemoryMethod::Off;
         }
         let readings = self.inputs.vm()?;
+        let stopped = self.is_for_next_start.then(|| VmReadings {
+            answers: None,
+            ..readings.clone()
+        });
         let maximum = Limits::widest(&wanted, &self.next).memory_max;
         let raises_ceiling = wanted.uses(Method::Balloon, &self.next)
             && maximum > self.next.memory
             && !config.is_windows();
-        let mut places = places.clone();
+        let (mut places, mut driver_obstacle) = (places.clone(), None);
         if raises_ceiling {
             places.ceiling = ceiling::limit(self.inputs, &self.next, maximum, self.deflates)?;
+            driver_obstacle = ceiling::driver_obstacle(self.inputs)?
+                .filter(|_| !config.next().hotplug.contains(&Hotplug::Memory));
         }
-        let found = readings.inspection(guest.vm, config, &wanted, &guest.configured, &places);
-        let ranges = automatic::ranges(&wanted, &self.next, &found.advice);
-        Ok(Advised { own, found, ranges })
+        if driver_obstacle.is_some() {
+            wanted.memory.method = MemoryMethod::Off;
+        }
+        let mut found = (stopped.as_ref().unwrap_or(readings)).inspection(
+            guest.vm,
+            config,
+            &wanted,
+            self.configured,
+            &places,
+        );
+        if let Some(why) = driver_obstacle {
+            found
+                .advice
+                .refuse(Resource::Memory, "more memory", why.to_owned());
+        }
+        let lowered = if found.advice.is_ceiling_lowered {
+            ceiling::unmeasured_boots(self.inputs)?
+        } else {
+            None
+        };
+        let ranges = automatic::ranges(&wanted, &self.next, &found.advice, lowered);
+        Ok(Advised {
+            own,
+            found,
+            ranges,
+            driver_obstacle,
+        })
     }
 
     /// Whether the VM cannot scale `resource` yet, and no limit asks for that.
     fn is_spare(&self, own: &VmSettings, resource: Resource) -> bool {
-        let config = self.inputs.guest.config.next();
+        let config = self.config.next();
         let can_scale = match resource {
             Resource::Cpu => {
                 config.hotplug.contains(&Hotplug::Cpu)
@@ -181,12 +252,12 @@ impl<F: SharedFiles> Adviser<'_, F> {
             && !own.shrinks_always(resource, &self.next, &self.inputs.settings.ledger)
     }
 
-    /// The advice that `prepare: true` has yet to follow. Adds the resources that lack options to `gaps`.
+    /// The next change that the agent has to make by itself. Adds the resources that lack options to `gaps`.
     fn automatic(
         &self,
         mut limits: UserLimits,
         gaps: &mut Vec<(Resource, Gap)>,
-    ) -> Result<Option<Advised>, Refusal> {
+    ) -> Result<Option<Automatic>, Refusal> {
         let Inputs {
             files,
             guest,
@@ -202,31 +273,112 @@ impl<F: SharedFiles> Adviser<'_, F> {
             .scheduled_at(guest.at, &settings.zone)
             .settings
             .mode;
-        if !self.settings.prepare
-            || !is_managed
-            || mode != Mode::Auto
-            || guest.config.kind() == GuestKind::Lxc
-        {
+        if !is_managed || mode != Mode::Auto || guest.config.kind() == GuestKind::Lxc {
             return Ok(None);
         }
         // Other users need the privileges of `prepare` to change these options.
         limits.cpu.take_if(|limit| limit.by != Actor::Root);
         limits.memory.take_if(|limit| limit.by != Actor::Root);
-        let all = self.advise(&limits, true, &Resource::ALL)?;
-        let due = automatic::due(&all.ranges, &guest.prepared_ranges(files)?);
+        let exclusion = self.inputs.exclusion()?;
+        if self.settings.prepare
+            && exclusion.is_none()
+            && let Some((resource, follow)) = self.follow_edit(&limits)?
+        {
+            gaps.push((resource, Gap::PreparationDue));
+            return Ok(Some(follow));
+        }
+        if guest.has_ceiling(files)? && ceiling::last_boot(self.inputs)? == LastBoot::NoDriver {
+            return Ok(Some(Automatic::UndoCeiling));
+        }
+        let due = self.due(&limits, exclusion, gaps)?;
+        let advised = (!due.is_empty()).then(|| self.advise(&limits, true, &due));
+        Ok(advised
+            .transpose()?
+            .map(|advised| Automatic::Prepare(Box::new(advised))))
+    }
+
+    /// The resources that the agent has to prepare: with `prepare: true` those with new limits, and always a lowered ceiling that may
+    /// fit now. Adds those that lack options to `gaps`.
+    fn due(
+        &self,
+        limits: &UserLimits,
+        exclusion: Option<String>,
+        gaps: &mut Vec<(Resource, Gap)>,
+    ) -> Result<Vec<Resource>, Refusal> {
+        let recorded = self.inputs.guest.prepared_ranges(self.inputs.files)?;
+        let lowered = |resource| recorded.get(&resource)?.lowered.as_ref();
+        let has_new_boot = lowered(Resource::Memory)
+            .map_or(Ok(false), |boots| ceiling::has_new_boot(self.inputs, boots))?;
+        if !self.settings.prepare && !has_new_boot {
+            return Ok(Vec::new());
+        }
+        let all = self.advise(limits, true, &Resource::ALL)?;
         let advice = &all.found.advice;
+        if let Some(why) = exclusion {
+            gaps.extend(
+                advice
+                    .resources
+                    .iter()
+                    .map(|resource| (*resource, Gap::Blocked { why: why.clone() })),
+            );
+            return Ok(Vec::new());
+        }
+        let mut due = if self.settings.prepare {
+            automatic::due(&all.ranges, &recorded)
+        } else {
+            Vec::new()
+        };
+        let memory = all
+            .ranges
+            .get(&Resource::Memory)
+            .zip(recorded.get(&Resource::Memory));
+        if has_new_boot
+            && memory.is_some_and(|(wanted, done)| automatic::has_same_limits(wanted, done))
+        {
+            due.push(Resource::Memory);
+        }
         for resource in advice.resources.iter().copied() {
             // A larger node can allow more than the preparation has set.
             let size = size_of(&self.next, resource).map(|size| size.value());
-            let is_intact = reach::top(advice.growth_at_next_start, resource) > size;
+            let is_intact = reach::top(advice.growth_at_next_start, resource) > size
+                || lowered(resource).is_some();
             if due.contains(&resource) {
                 gaps.push((resource, Gap::PreparationDue));
-            } else if !is_intact {
+            } else if self.settings.prepare && !is_intact {
                 gaps.push((resource, Gap::PreparationReverted));
             }
         }
-        (!due.is_empty())
-            .then(|| self.advise(&limits, true, &due))
-            .transpose()
+        Ok(due)
+    }
+
+    /// The first resource whose size an admin has edited, with the change that prepares the VM as if it had had that size before.
+    fn follow_edit(&self, limits: &UserLimits) -> Result<Option<(Resource, Automatic)>, Refusal> {
+        let Inputs { files, guest, .. } = *self.inputs;
+        let own = self.settings.with_limits(limits);
+        for resource in Resource::ALL {
+            let Some(edit) =
+                guest.size_edit(files, resource, |options| own.maximum(resource, options))?
+            else {
+                continue;
+            };
+            // The first preparation has settled that the guest is Linux.
+            let config = edit.config.as_linux();
+            let options = config.configured_options();
+            let plain = Adviser {
+                config: &config,
+                configured: &options,
+                is_for_next_start: true,
+                base: options,
+                next: options,
+                ..*self
+            };
+            let advised = plain.advise(limits, true, &[resource])?;
+            let plan = guest.plan_edit(files, &edit, &advised.found.advice.settings())?;
+            return Ok(Some((
+                resource,
+                Automatic::FollowEdit(Box::new(plan), advised.ranges),
+            )));
+        }
+        Ok(None)
     }
 }

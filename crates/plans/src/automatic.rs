@@ -1,13 +1,14 @@
 //! `prepare: true`: which resources of a VM the agent prepares by itself.
 //!
 //! Each preparation records the limits that it was for. The agent prepares only while the limits differ from that record, so
-//! it does so once on whichever node, and never sets again what an undo or another tool has taken back.
+//! it does so once on whichever node, and never sets again what an undo or another tool has taken back. A new configured size
+//! changes the limits that are percentages.
 
 use std::collections::BTreeMap;
 
 use vm_autoscale_cluster::PreparedRange;
 use vm_autoscale_model::{
-    ConfiguredOptions, CpuMethod, MemoryMethod, Method, Resource, VmSettings,
+    ConfiguredOptions, CpuMethod, LastBoot, MemoryMethod, Method, Resource, VmId, VmSettings,
 };
 use vm_autoscale_pve::Advice;
 use vm_autoscale_pve::advice::resize::size_of;
@@ -17,8 +18,13 @@ use crate::reach::top;
 /// The record of a preparation for each resource.
 pub(super) type Ranges = BTreeMap<Resource, PreparedRange>;
 
-/// The record for following `advice` in a VM with the settings `own` and the options `next`.
-pub(super) fn ranges(own: &VmSettings, next: &ConfiguredOptions, advice: &Advice) -> Ranges {
+/// The record for following `advice` in a VM with the settings `own` and the options `next`. See [`PreparedRange::lowered`].
+pub(super) fn ranges(
+    own: &VmSettings,
+    next: &ConfiguredOptions,
+    advice: &Advice,
+    lowered: Option<BTreeMap<VmId, LastBoot>>,
+) -> Ranges {
     let cpu = match own.cpu.method {
         CpuMethod::Off => None,
         CpuMethod::Cpulimit => Some(Method::Cpulimit),
@@ -32,11 +38,13 @@ pub(super) fn ranges(own: &VmSettings, next: &ConfiguredOptions, advice: &Advice
     let range = |method: Method| {
         let resource = method.resource();
         let grows = top(advice.growth, resource) > size_of(next, resource).map(|size| size.value());
+        let lowered = lowered.clone().filter(|_| resource == Resource::Memory);
         let range = PreparedRange {
             min: own.minimum(resource, next),
             max: own.maximum(resource, next),
             method,
-            was_blocked: !grows && advice.obstacles.contains_key(&resource),
+            was_blocked: !grows && lowered.is_none() && advice.obstacles.contains_key(&resource),
+            lowered,
         };
         (resource, range)
     };
@@ -46,8 +54,7 @@ pub(super) fn ranges(own: &VmSettings, next: &ConfiguredOptions, advice: &Advice
 /// The resources whose `wanted` range is not the `recorded` one, or whose obstacle has gone since.
 pub(super) fn due(wanted: &Ranges, recorded: &Ranges) -> Vec<Resource> {
     let is_done = |wanted: &PreparedRange, done: &PreparedRange| {
-        (wanted.min, wanted.max, wanted.method) == (done.min, done.max, done.method)
-            && (wanted.was_blocked || !done.was_blocked)
+        has_same_limits(wanted, done) && (wanted.was_blocked || !done.was_blocked)
     };
     let open = wanted.iter().filter(|(resource, wanted)| {
         !recorded
@@ -55,4 +62,9 @@ pub(super) fn due(wanted: &Ranges, recorded: &Ranges) -> Vec<Resource> {
             .is_some_and(|done| is_done(wanted, done))
     });
     open.map(|(resource, _)| *resource).collect()
+}
+
+/// Whether the two records are for the same limits.
+pub(super) fn has_same_limits(one: &PreparedRange, other: &PreparedRange) -> bool {
+    (one.min, one.max, one.method) == (other.min, other.max, other.method)
 }

@@ -1,9 +1,11 @@
 //! What a VM can take without asking must fit its node.
 //!
-//! A prepared VM boots with its whole ceiling, and fills its page cache while the balloon inflates. With `deflate-on-oom`, it can take
-//! all of the ceiling at any time. The agent can stop neither, so the ceiling itself must fit.
+//! A prepared VM boots with its whole ceiling, and touches a part of it or all before its balloon is in place. With `deflate-on-oom`, it can
+//! take all of the ceiling at any time. The agent can stop neither, so the ceiling itself must fit.
 
-use vm_autoscale_model::{ConfiguredOptions, Mib, NextStart};
+use std::collections::BTreeMap;
+
+use vm_autoscale_model::{ConfiguredOptions, LastBoot, Mib, VmId};
 
 use crate::{Inputs, Refusal};
 
@@ -19,13 +21,10 @@ pub(crate) fn limit<F>(
     deflates: bool,
 ) -> Result<Option<Mib>, Refusal> {
     let size = next.most_memory();
-    if NextStart::unasked(wanted, deflates) <= size {
-        return Ok(None);
-    }
     let left = inputs.memory()?.as_ref().map_or(Mib::ZERO, |account| {
         account.left_for(inputs.guest.vm, deflates)
     });
-    let highest = NextStart::highest_ceiling(Mib(left.0 / STEP * STEP).max(size), deflates);
+    let highest = last_boot(inputs)?.highest_ceiling(Mib(left.0 / STEP * STEP).max(size), deflates);
     Ok((highest < wanted).then_some(highest))
 }
 
@@ -39,7 +38,7 @@ pub(crate) fn is_too_high<F>(
         .guest
         .config
         .next_start()
-        .is_none_or(|start| start.unasked <= size)
+        .is_none_or(|start| start.ceiling <= Some(size))
     {
         return Ok(false);
     }
@@ -48,4 +47,54 @@ pub(crate) fn is_too_high<F>(
         .memory()?
         .as_ref()
         .is_ok_and(|account| account.is_ceiling_too_high(inputs.guest.vm, size, deflates)))
+}
+
+/// What the agent has seen of the last boot of the VM.
+pub(crate) fn last_boot<F>(inputs: &Inputs<'_, F>) -> Result<LastBoot, Refusal> {
+    let account = inputs.memory()?.as_ref();
+    Ok(account
+        .map(|account| account.last_boot(inputs.guest.vm))
+        .unwrap_or_default())
+}
+
+/// The VMs of the node, this one included, whose ceilings count with more than a boot has touched; `None` if the node's memory is unknown.
+pub(crate) fn unmeasured_boots<F>(
+    inputs: &Inputs<'_, F>,
+) -> Result<Option<BTreeMap<VmId, LastBoot>>, Refusal> {
+    Ok(inputs.memory()?.as_ref().ok().map(|account| {
+        let mut boots = account.boots.clone();
+        boots.entry(inputs.guest.vm).or_default();
+        boots.retain(|_, boot| !matches!(boot, LastBoot::Measured { .. }));
+        boots
+    }))
+}
+
+/// Whether the agent has since seen one of the `unmeasured` VMs with a working driver, which can make room for a higher ceiling. Memory
+/// that is free for another reason does not count, because a VM that has left can come back.
+pub(crate) fn has_new_boot<F>(
+    inputs: &Inputs<'_, F>,
+    unmeasured: &BTreeMap<VmId, LastBoot>,
+) -> Result<bool, Refusal> {
+    let Ok(account) = inputs.memory()? else {
+        return Ok(false);
+    };
+    let is_new = |(vm, then): (&VmId, &LastBoot)| {
+        account.last_boot(*vm).has_driver() && account.last_boot(*vm) != *then
+    };
+    Ok(account.just_stopped == Mib::ZERO && unmeasured.iter().any(is_new))
+}
+
+/// The reason why the balloon cannot be relied on to hold the VM below a ceiling, if there is one.
+pub(crate) fn driver_obstacle<F>(inputs: &Inputs<'_, F>) -> Result<Option<&'static str>, Refusal> {
+    let config = &inputs.guest.config;
+    if config.template && !config.has_balloon() {
+        return Ok(Some(
+            "the template has `balloon: 0`, so its clones may lack a balloon driver; delete that option if they have one",
+        ));
+    }
+    Ok((last_boot(inputs)? == LastBoot::NoDriver).then_some(if config.next().has_balloon() {
+        "its balloon driver has not answered, so the guest would take its whole ceiling; load virtio_balloon in the guest"
+    } else {
+        "its balloon driver has not answered; once the guest has virtio_balloon, delete `balloon: 0` and power-cycle the VM"
+    }))
 }

@@ -11,6 +11,7 @@
 mod assessment;
 mod automatic;
 mod ceiling;
+mod correction;
 mod held_memory;
 mod inputs;
 mod prepare;
@@ -25,7 +26,7 @@ mod tests;
 use vm_autoscale_cluster::{Denied, FilesError, SharedFiles};
 use vm_autoscale_model::Mib;
 
-pub use assessment::Assessment;
+pub use assessment::{Assessment, Due};
 pub use held_memory::{HELD_FOR_START, HeldMemory, memory_at_start};
 pub use inputs::{CommandReadings, Inputs, Needed};
 pub use prepare::{Prepare, PrepareOrder, UndoPrepare};

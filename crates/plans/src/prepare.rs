@@ -1,11 +1,11 @@
 //! Makes the settings that a VM needs to reach its limits while it runs, and takes them back.
 
-use crate::assessment::{Advised, Assessment};
+use crate::assessment::{Advised, Assessment, Automatic};
 use vm_autoscale_cluster::SharedFiles;
 use vm_autoscale_model::present::{ADD_UDEV_RULE, CPU_LIMIT_COSTS, cpu_limit_offer};
 use vm_autoscale_model::{
-    AdminLimits, CpuMethod, DeflateOnOom, GrowthRange, GuestKind, Mib, Prepared, Setting, Start,
-    VmId, VmSettings,
+    AdminLimits, Correction, CpuMethod, DeflateOnOom, GrowthRange, GuestKind, Mib, Prepared,
+    Resource, Setting, Start, VmId, VmSettings,
 };
 use vm_autoscale_pve::advice::{deflation, terraform};
 use vm_autoscale_pve::guest_agent::has_guest_agent;
@@ -15,6 +15,7 @@ use crate::repair::repair_steps;
 use crate::rightsize::IF_A_VM_RESTARTS;
 use crate::{
     FileEdit, GuestCommand, Inputs, Plan, RecordChange, Refusal, Step, StepResult, ceiling,
+    correction,
 };
 
 /// What the caller asks of `prepare`.
@@ -56,9 +57,11 @@ enum Phase {
 #[derive(Debug, Clone)]
 pub struct Prepare {
     order: PrepareOrder,
-    /// Whether `prepare: true` has given the order.
+    /// Whether the agent has given the order.
     is_automatic: bool,
     phase: Phase,
+    /// What the command has corrected before its own work.
+    pub corrections: Vec<Correction>,
     /// The answer.
     pub prepared: Prepared,
 }
@@ -70,7 +73,9 @@ impl GuestCommand for Prepare {
 
     fn plan(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
         let guest = inputs.guest;
+        // The assessment has no automatic preparation for an excluded guest.
         if self.phase != Phase::ReadBack
+            && !self.is_automatic
             && let Some(why) = inputs.exclusion()?
         {
             let kind = guest.config.kind();
@@ -87,11 +92,25 @@ impl GuestCommand for Prepare {
             }
             Phase::Show | Phase::Change => {
                 let mut assessment = Assessment::new(inputs, self.order)?;
-                if self.is_automatic {
-                    let Some(automatic) = assessment.automatic.take() else {
-                        return Ok(Plan::last([]));
-                    };
-                    assessment.advised = automatic;
+                match assessment
+                    .automatic
+                    .take()
+                    .filter(|_| self.phase == Phase::Change)
+                {
+                    Some(Automatic::FollowEdit(change, ranges))
+                        if self.corrections.len() < Resource::ALL.len() =>
+                    {
+                        return Ok(self.correct(correction::follow_edit(inputs, change, ranges)?));
+                    }
+                    _ if !self.is_automatic => {}
+                    Some(Automatic::UndoCeiling) => {
+                        return Ok(self.correct(correction::undo_ceiling(inputs)?));
+                    }
+                    // After a correction, the VM may still be booting.
+                    Some(Automatic::Prepare(advised)) if self.corrections.is_empty() => {
+                        assessment.advised = *advised
+                    }
+                    _ => return Ok(Plan::last([])),
                 }
                 let ranges = std::mem::take(&mut assessment.advised.ranges);
                 let end = (!ranges.is_empty())
@@ -135,7 +154,12 @@ impl GuestCommand for Prepare {
 }
 
 impl Prepare {
-    /// The command that sets what `prepare: true` has yet to set in `vm`.
+    fn correct(&mut self, (correction, plan): (Correction, Plan)) -> Plan {
+        self.corrections.push(correction);
+        plan
+    }
+
+    /// The command that makes the change that is [due](Assessment::due) in `vm`.
     pub fn automatic(vm: VmId) -> Self {
         Self {
             is_automatic: true,
@@ -148,6 +172,7 @@ impl Prepare {
         Self {
             order,
             is_automatic: false,
+            corrections: Vec::new(),
             phase: match is_preview {
                 true => Phase::Show,
                 false => Phase::Repair,
@@ -244,7 +269,10 @@ fn advise(
         warnings: guest.next_start(files, false)?.sentences(vm),
         start: advice.start,
         growth,
-        notes: cpu_notes(vm, &own, &next),
+        notes: cpu_notes(vm, &own, &next)
+            .into_iter()
+            .chain(numa_note(&next))
+            .collect(),
         reach,
         deflate_on_oom,
         terraform: terraform::lines(&next, &notes),
@@ -389,6 +417,19 @@ fn cpu_notes(vm: VmId, own: &VmSettings, prepared: &VmConfig) -> Vec<String> {
             format!("Alternatively, {}.", cpu_limit_offer(vm)),
         ],
     }
+}
+
+/// The cost of a `prepared` configuration with a NUMA node that has no vCPU. Proxmox VE makes each socket a NUMA node with an equal part of
+/// the memory (QemuServer/Memory.pm: config), and fills the first socket with vCPUs first.
+fn numa_note(prepared: &VmConfig) -> Option<String> {
+    let (sockets, plugged) = (prepared.sockets, prepared.plugged_vcpus());
+    let empty = sockets.saturating_sub(plugged.div_ceil(prepared.cores.max(1)));
+    (prepared.numa && !prepared.has_custom_numa() && empty > 0).then(|| {
+        format!(
+            "With {plugged} vCPUs, {empty} of the VM's {sockets} NUMA nodes will have memory but no vCPU, which can slow the guest down. \
+             One socket or `cpu.method: cpulimit` avoids that."
+        )
+    })
 }
 
 /// Adds `deflate-on-oom` to the configuration `next` if it `is_wanted`, or the reason against it to `advice`. The

@@ -234,6 +234,7 @@ impl Guest<'_> {
                 Gap::PowerCycle { .. }
                 | Gap::PreparationReverted
                 | Gap::MaxBelowSize
+                | Gap::AmbiguousLimit { .. }
                 | Gap::CeilingTooHigh,
             ) => true,
             Some(Gap::NotPrepared { .. } | Gap::PreparationDue) => lacks,
@@ -253,6 +254,9 @@ impl Guest<'_> {
         let advice = &self.found.advice;
         if resource == Resource::Memory && self.is_ceiling_too_high {
             return Some(Gap::CeilingTooHigh);
+        }
+        if let Some(limit) = self.own.ambiguous.of(resource) {
+            return Some(Gap::AmbiguousLimit { limit });
         }
         if self.is_off(resource) {
             return Some(Gap::MethodOff);

@@ -206,14 +206,18 @@ impl Rightsize {
     }
 }
 
-fn steps(kind: GuestKind, change: Box<ResizePlan>) -> Vec<Step> {
+pub(crate) fn steps(kind: GuestKind, change: Box<ResizePlan>) -> Vec<Step> {
     let mut steps = Vec::new();
     if kind == GuestKind::Qemu {
-        let live = change.live.clone();
+        let (live, after_live) = (change.live.clone(), change.after_live.clone());
         steps.push(Step::Edit(FileEdit::Resize(change)));
         if !live.is_empty() {
             let waits = "it may get its new size only with its next power cycle";
             steps.push(Step::Optional(Box::new(Step::ApplyPending(live)), waits));
+            steps.extend(
+                (!after_live.is_empty())
+                    .then_some(Step::Edit(FileEdit::SetAtNextStart(after_live))),
+            );
         }
     } else {
         let setting = |(name, value): (&String, &Option<String>)| match value {
@@ -232,7 +236,7 @@ fn steps(kind: GuestKind, change: Box<ResizePlan>) -> Vec<Step> {
 }
 
 /// The memory that `change` gives to a running VM at once.
-fn live_memory(change: &ResizePlan) -> Option<Mib> {
+pub(crate) fn live_memory(change: &ResizePlan) -> Option<Mib> {
     match change.to {
         Amount::Memory(size) if !change.live.is_empty() => Some(size),
         _ => None,
@@ -240,7 +244,7 @@ fn live_memory(change: &ResizePlan) -> Option<Mib> {
 }
 
 /// The reason why the node cannot take `change`, if it adds memory now or at the next start.
-fn lack_of_memory<F>(
+pub(crate) fn lack_of_memory<F>(
     inputs: &Inputs<'_, F>,
     change: &ResizePlan,
 ) -> Result<Option<String>, Refusal> {

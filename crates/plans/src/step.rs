@@ -115,6 +115,8 @@ pub enum FileEdit {
     SetAtNextStart(Vec<Setting>),
     /// Write the values from before `prepare`.
     UndoPreparation,
+    /// See [`OwnedConfig::undo_ceiling`].
+    UndoCeiling,
     /// See [`OwnedConfig::restore_balloon`].
     RestoreBalloon,
     /// Write a new size.
@@ -141,6 +143,7 @@ impl FileEdit {
             Self::AddDeflation => present.add_deflation(files, runs)?,
             Self::SetAtNextStart(settings) => present.set_at_next_start(files, settings, runs)?,
             Self::UndoPreparation => result.undone = Some(present.undo(files, runs)?),
+            Self::UndoCeiling => present.undo_ceiling(files, runs)?,
             Self::Resize(_)
                 if (&present.text, present.configured) != (&planned.text, planned.configured) =>
             {

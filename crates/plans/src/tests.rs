@@ -3,6 +3,7 @@
 #[path = "../../../tests/models/files_in_memory.rs"]
 mod files;
 
+mod corrections;
 mod floors;
 
 use files::Files;
@@ -77,6 +78,7 @@ impl Node {
         self.readings.memory = Some(Ok(MemoryAccount {
             free: Size(free),
             unoccupied: Size(free.max(2048.0)),
+            capacity: Mib::gib(64).into(),
             vms: [(vm(), self.guest().config.memory_given())].into(),
             ..MemoryAccount::default()
         }));

@@ -122,6 +122,9 @@ pub struct Advice {
     /// The first reason in `not_advised` for each resource.
     #[serde(skip)]
     pub obstacles: BTreeMap<Resource, String>,
+    /// Whether only [`StartNodes::ceiling`] keeps the memory below the wish.
+    #[serde(skip)]
+    pub is_ceiling_lowered: bool,
     /// The effects that are unknown until they are tried, one sentence each.
     pub not_known: Vec<String>,
     /// The disadvantages of the advised options, one sentence each.
@@ -345,11 +348,12 @@ impl<'a> Adviser<'a> {
                 ),
                 false => why,
             });
-            let (_, cap) = ceiling::capped(&self.config, self.places, wish.memory);
+            let (highest, cap) = ceiling::capped(&self.config, self.places, wish.memory);
             self.attempt("more memory", Some(Resource::Memory), step);
             let most = self.config.memory;
             let is_refused = self.advice.obstacles.contains_key(&Resource::Memory);
             if let Some(why) = cap.filter(|_| !had_dimms && !is_refused && most < wish.memory) {
+                self.advice.is_ceiling_lowered = self.places.ceiling == Some(highest);
                 self.advice
                     .refuse(Resource::Memory, &format!("memory above {most}"), why);
             }

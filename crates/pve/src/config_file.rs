@@ -368,7 +368,7 @@ impl VmConfig {
     }
 
     /// Whether one of `numa0` to `numa7` defines a custom topology, which prevents memory hotplug.
-    pub(super) fn has_custom_numa(&self) -> bool {
+    pub fn has_custom_numa(&self) -> bool {
         !self.numa_nodes.is_empty()
     }
 

@@ -23,6 +23,7 @@ mod node_name;
 pub mod nodes;
 mod notes;
 pub mod online_vcpus;
+pub mod packages;
 pub mod pmxcfs;
 mod pressure_alarm;
 pub mod probe;

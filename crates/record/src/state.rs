@@ -18,8 +18,8 @@ use vm_autoscale_host::ReadError;
 use vm_autoscale_host::file::read_own;
 use vm_autoscale_model::{
     Actor, Allow, Amount, Capabilities, ChangeResult, Cores, Figures, Format, GuestKind, Hint,
-    KnownPeak, MemoryCapacity, MemoryTarget, Method, Mib, Moment, NodeName, OpenWindow, Outlook,
-    Pause, Plan, Problem, Reading, Reason, Reclaimed, Resource, ScalingRange, SmallCache, Snapshot,
+    KnownPeak, LastBoot, MemoryCapacity, MemoryTarget, Method, Mib, Moment, NodeName, OpenWindow,
+    Outlook, Pause, Plan, Problem, Reading, Reason, Resource, ScalingRange, SmallCache, Snapshot,
     Stored, UserLimits, Verdict, VmId, VmName,
 };
 
@@ -188,6 +188,9 @@ pub struct VmState {
     /// Whether the guest keeps its configured vCPUs, because it has once left one of them offline.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_vcpus: bool,
+    /// What the agent has seen of the VM's last boot. It decides how much of the ceiling counts against the node.
+    #[serde(default, skip_serializing_if = "LastBoot::is_unknown")]
+    pub last_boot: LastBoot,
     /// The configured size of the memory, while the guest has less.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "owners_memory")]
@@ -272,13 +275,13 @@ impl VmState {
     fn new(
         snapshot: &Snapshot,
         verdicts: &[Verdict],
-        reclaimed: &Reclaimed,
+        plan: &Plan,
         last: impl Fn(VmId, Resource) -> Option<ChangeResult>,
     ) -> Option<Self> {
         let [cpu, memory] = verdicts else { return None };
         let view = snapshot.vms.get(&cpu.vm)?;
         let (vm, kind, at) = (view.id, view.kind(), snapshot.at);
-        let limits = snapshot.limits.get(&vm);
+        let (limits, reclaimed) = (snapshot.limits.get(&vm), &plan.reclaimed);
         let hints = snapshot.hints.iter().filter(|hint| hint.vm == vm);
         let mut memory = ResourceState::new(kind, memory, at, last(vm, Resource::Memory));
         if let Some(used) = view.memory.need.value().filter(|used| used.includes_cache) {
@@ -300,6 +303,11 @@ impl VmState {
                 ..view.can.clone()
             },
             keeps_vcpus: cpu.keeps_vcpus,
+            last_boot: plan
+                .account
+                .as_ref()
+                .map(|account| account.last_boot(vm))
+                .unwrap_or_default(),
             auto_ballooning: view.memory.auto_ballooning().can_lower(),
             memory_target: reclaimed.targets.get(&vm).cloned(),
             configured_memory: (reclaimed.configured.get(&vm))
@@ -349,9 +357,7 @@ impl State {
         let host = &snapshot.host;
         let by_vm = plan.verdicts.chunk_by(|a, b| a.vm == b.vm);
         let mut vms = Vec::with_capacity(plan.verdicts.len() / Resource::ALL.len());
-        vms.extend(
-            by_vm.filter_map(|verdicts| VmState::new(snapshot, verdicts, &plan.reclaimed, &last)),
-        );
+        vms.extend(by_vm.filter_map(|verdicts| VmState::new(snapshot, verdicts, plan, &last)));
         Self {
             version: STATE_VERSION,
             at: snapshot.at,

@@ -404,7 +404,7 @@ impl ProblemTracker {
         }
         for (problem, why) in &self.noted {
             match problem {
-                Problem::NextStart(vm) => {
+                Problem::NextStart(vm) | Problem::NotSelected(vm) => {
                     let guest = vm_ref(*vm).unwrap_or_else(|| self.unmanaged(*vm));
                     degraded(problem.clone(), Some(guest), why.clone());
                 }
@@ -503,7 +503,7 @@ fn report_delay(problem: &Problem) -> Duration {
         // The parts that report the last two problems have already waited.
         Problem::Quorum | Problem::Pause | Problem::History | Problem::PveApi => Duration::ZERO,
         Problem::Killed(_) | Problem::Rightsized(_) | Problem::OfflineVcpus(_) => Duration::ZERO,
-        Problem::Unmeasured(..) | Problem::Unreadable(_) => UNMEASURED,
+        Problem::Unmeasured(..) | Problem::Unreadable(_) | Problem::NotSelected(_) => UNMEASURED,
         Problem::KeptSmall(..) => KEPT_SMALL,
         _ => SUSTAINED,
     }
@@ -576,6 +576,7 @@ fn problem<'a>(
         Reason::Unmeasured { .. } | Reason::NoMethod { .. } => {
             (Problem::Unmeasured(vm, resource), None)
         }
+        Reason::UnconfirmedNeed { .. } => (Problem::UnconfirmedNeed(vm), None),
         _ => return None,
     };
     let event = match needed {

@@ -145,7 +145,7 @@ fn summary(args: &Args, result: &RightsizedGuests, changed: &[&RightsizedGuest])
             .any(|guest| guest.set.kind == GuestKind::Qemu && is_cut(guest))
     {
         text += "Java, Node.js and databases size their heaps and buffers by the total memory, and \
-                 may not start with less. To protect such a VM, set memory.min or the tag no-autoscale.\n";
+                 may not start with less. To protect such a VM, give it the tag no-autoscale, or set memory.min with shrink: when_needed.\n";
     }
     let needs = result.guests.iter().filter_map(|guest| guest.need.as_ref());
     let idle = needs

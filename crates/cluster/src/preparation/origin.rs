@@ -1,12 +1,18 @@
-//! Finds the record that explains the prepared options of a VM: its own, or that of the template or VM from which it was cloned.
+//! Finds the record that explains the prepared options of a VM: its own, or that of the template or VM of which it is a copy.
+//!
+//! A clone and a backup that is restored under another VMID have the options, but no record. They inherit that of their source, and
+//! keep it as their own with their first change.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{OwnedConfig, PREPARED, Record};
+use super::{Changes, OwnedConfig, PREPARED, Record};
 use crate::files::{FilesError, SharedFiles};
-use vm_autoscale_model::{BeforePrepare, ConfiguredOptions, GuestKind, NodeName, SizeOption, VmId};
+use vm_autoscale_model::{
+    BeforePrepare, ConfiguredOptions, GuestKind, NodeName, Resource, SizeOption, VmId,
+};
 use vm_autoscale_pve::VmConfig;
+use vm_autoscale_pve::advice::resize as rules;
 
 /// The time after which a record is read again, although the options of its VM are the same.
 const READ_EVERY: Duration = Duration::from_secs(600);
@@ -31,7 +37,15 @@ impl Record {
         if options.shares == Some(0) && self.has_set(SizeOption::Balloon, options) {
             let lines = [SizeOption::Memory, SizeOption::Balloon, SizeOption::Shares].map(earlier);
             let config = VmConfig::parse(&String::from_iter(lines.into_iter().flatten()));
-            before.memory = Some((config.memory, config.balloon, config.shares));
+            // An edit that has stayed a ceiling is the value before a later `prepare`, but not the size.
+            let is_size = config.configured_options().most_memory() == config.memory;
+            let size = self
+                .changes
+                .sizes
+                .filter(|_| is_size)
+                .map(|(size, _)| size.memory);
+            let memory = size.map_or(config.memory, |size| size.min(config.memory));
+            before.memory = Some((memory, config.balloon, config.shares));
         }
         if self.has_set(SizeOption::Cpulimit, options) {
             before.vcpus = options.cpulimit.map(|limit| limit.ceil());
@@ -41,17 +55,100 @@ impl Record {
 }
 
 impl OwnedConfig {
-    /// The records of the VMs from which this one may have been cloned. Records that cannot be read do not count.
-    pub(super) fn records_of_relatives(&self, files: &impl SharedFiles) -> Vec<Record> {
-        let Some(created) = self.config.created else {
-            return Vec::new();
+    /// Adds the preparation of the VM's source to `record`, for each resource that the VM has not been prepared for by itself.
+    pub(super) fn inherit(&self, files: &impl SharedFiles, record: &mut Record) {
+        let own = &mut record.changes;
+        let next = self
+            .config
+            .next_as_configured(&self.configured)
+            .configured_options();
+        let is_unexplained = |resource: &Resource| {
+            is_held(&next, *resource)
+                && !rules::options(*resource)
+                    .iter()
+                    .any(|name| own.options.contains_key(*name))
         };
-        let others = files.guests(PREPARED).unwrap_or_default().into_iter();
-        others
-            .filter(|vm| *vm != self.vm)
-            .filter_map(|vm| Record::read(files, vm).ok())
-            .filter(|record| record.created == Some(created))
-            .collect()
+        let resources = Vec::from_iter(Resource::ALL.into_iter().filter(is_unexplained));
+        if resources.is_empty() || own.is_undone {
+            return;
+        }
+        let Some(source) = self.source.get_or_init(|| self.find_source(files)) else {
+            return;
+        };
+        for resource in resources {
+            let [top, holder, third] = rules::options(resource);
+            let hotplug = (resource == Resource::Cpu && self.has_value_of(source, "hotplug"))
+                .then_some("hotplug");
+            let names = Vec::from_iter([top, holder, third].into_iter().chain(hotplug));
+            if !names.iter().any(|name| self.has_value_of(source, name)) {
+                continue;
+            }
+            for (name, option) in names
+                .into_iter()
+                .filter_map(|name| source.options.get_key_value(name))
+            {
+                own.options
+                    .entry(name.clone())
+                    .or_insert_with(|| option.clone());
+            }
+            if !self.has_value_of(source, holder) {
+                own.copied
+                    .insert(holder.to_owned(), self.configured_value(holder));
+            }
+            if let Some((size, ceiling)) = source.sizes {
+                let sizes = own.sizes.get_or_insert((size, ceiling));
+                sizes.0.set(resource, size.get(resource));
+                sizes.1.set(resource, ceiling.get(resource));
+            }
+            own.earlier_sizes.clone_from(&source.earlier_sizes);
+            match resource {
+                Resource::Cpu => own.onlines_vcpus |= source.onlines_vcpus,
+                Resource::Memory => own.deflate_on_oom |= source.deflate_on_oom,
+            }
+        }
+    }
+
+    /// The preparation of the related VM with which this one has the most values in common. Records that cannot be read do not count.
+    fn find_source(&self, files: &impl SharedFiles) -> Option<Changes> {
+        let vms = files.guests(PREPARED).unwrap_or_default().into_iter();
+        let records = vms.filter_map(|vm| Record::read(files, vm).ok());
+        let common = |changes: &Changes| {
+            changes
+                .options
+                .keys()
+                .filter(|name| self.has_value_of(changes, name))
+                .count()
+        };
+        // One `vcpus` or `shares` can be the admin's own.
+        let is_likely = |changes: &Changes| {
+            common(changes) >= changes.options.len().clamp(1, 2)
+                || ["cores", "memory", "balloon"]
+                    .iter()
+                    .any(|name| self.has_value_of(changes, name))
+        };
+        let related = records
+            .filter(|record| self.is_related_to(record))
+            .map(|record| record.changes);
+        related.filter(is_likely).max_by_key(common)
+    }
+
+    /// A clone keeps the creation time of its source, and a restored backup also its UUID. VMs from before Proxmox VE 7.1 have no such
+    /// time, but no admin chooses a `balloon` that includes the overhead of a ceiling.
+    fn is_related_to(&self, record: &Record) -> bool {
+        let has_overhead = || {
+            self.configured
+                .balloon
+                .is_some_and(|size| !size.0.is_multiple_of(64))
+                && self.has_value_of(&record.changes, "balloon")
+        };
+        record.uuid.is_some() && record.uuid == self.config.uuid
+            || record.created == self.config.created && (record.created.is_some() || has_overhead())
+    }
+
+    /// Whether the option `name` has a value that the preparation with these `changes` has set.
+    pub(super) fn has_value_of(&self, changes: &Changes, name: &str) -> bool {
+        let option = changes.options.get(name);
+        option.is_some_and(|option| option.was_pending(self.configured_value(name).as_deref()))
     }
 
     /// What `prepare` has replaced with `options`, which are the configured ones of this VM now or at its next start.
@@ -63,37 +160,31 @@ impl OwnedConfig {
         if !may_be_prepared(options) {
             return Ok(BeforePrepare::default());
         }
-        let explains = |before: &BeforePrepare| *before != BeforePrepare::default();
-        let own = self.record(files)?.before_prepare(options);
-        if explains(&own) {
-            return Ok(own);
-        }
-        let relatives = self.records_of_relatives(files);
-        let sources = relatives
-            .iter()
-            .filter(|record| self.has_options_of(record));
-        let mut inherited = sources.map(|record| record.before_prepare(options));
-        Ok(inherited.find(explains).unwrap_or_default())
-    }
-
-    /// Whether the VM has the ceilings that the preparation in `record` has set.
-    fn has_options_of(&self, record: &Record) -> bool {
-        ["cores", "memory", "hotplug"]
-            .iter()
-            .any(|name| self.has_pending(record, name))
+        Ok(self.record(files)?.before_prepare(options))
     }
 
     /// Whether a preparation has announced that the guest agent brings vCPUs online, and was not undone.
     pub fn is_prepared_to_online(&self, files: &impl SharedFiles) -> bool {
-        let Ok(own) = self.preparation(files) else {
-            return false;
-        };
-        let is_source =
-            |record: &Record| record.changes.onlines_vcpus && self.has_options_of(record);
-        own.changes.onlines_vcpus
-            || own.changes.options.is_empty()
-                && self.records_of_relatives(files).iter().any(is_source)
+        self.preparation(files)
+            .is_ok_and(|record| record.changes.onlines_vcpus)
     }
+}
+
+/// Whether a VM with these `options` has the option by which `prepare` keeps `resource` below its ceiling.
+fn is_held(options: &ConfiguredOptions, resource: Resource) -> bool {
+    options.kind == GuestKind::Qemu
+        && match resource {
+            Resource::Cpu => options.vcpus.is_some() || options.cpulimit.is_some(),
+            Resource::Memory => options.shares == Some(0),
+        }
+}
+
+/// Whether a guest with this `config` and without a record can be a copy of a prepared VM.
+pub(crate) fn may_be_copy(config: &VmConfig) -> bool {
+    let next = config.next().configured_options();
+    Resource::ALL
+        .into_iter()
+        .any(|resource| is_held(&next, resource))
 }
 
 fn may_be_prepared(options: &ConfiguredOptions) -> bool {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::OwnedConfig;
 use crate::files::SharedFiles;
-use vm_autoscale_model::{ConfiguredOptions, GuestKind, Mib, Setting};
+use vm_autoscale_model::{ConfiguredOptions, GuestKind, Mib, Resource, Setting};
 
 /// The vCPUs and the memory of a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +25,21 @@ impl Sizes {
             memory: configured.most_memory(),
         }
     }
+
+    /// The size of `resource`, in vCPUs or MiB.
+    pub(super) fn get(self, resource: Resource) -> u64 {
+        match resource {
+            Resource::Cpu => self.vcpus.into(),
+            Resource::Memory => self.memory.0,
+        }
+    }
+
+    pub(super) fn set(&mut self, resource: Resource, size: u64) {
+        match resource {
+            Resource::Cpu => self.vcpus = u32::try_from(size).unwrap_or(u32::MAX),
+            Resource::Memory => self.memory = Mib(size),
+        }
+    }
 }
 
 impl OwnedConfig {
@@ -38,44 +53,25 @@ impl OwnedConfig {
             .config
             .next_as_configured(&self.configured)
             .configured_options();
-        let own = self
-            .preparation(files)
-            .ok()
-            .and_then(|record| record.changes.sizes);
-        // A VM from the same template that was never prepared does not have these options.
-        let holds_vcpus = own.is_some() || is.vcpus.is_some();
-        let holds_memory = own.is_some() || is.shares == Some(0);
-        let records = match own {
-            Some(sizes) => vec![sizes],
-            None if holds_vcpus || holds_memory => {
-                let relatives = self.records_of_relatives(files).into_iter();
-                relatives
-                    .filter_map(|record| record.changes.sizes)
-                    .collect()
-            }
-            None => Vec::new(),
-        };
         let mut base = is;
         base.before_prepare = self.before_prepare(files, &is).unwrap_or_default();
-        for (before, ceiling) in records {
-            let has = Sizes::of(&base);
-            if holds_vcpus
-                && is.max_vcpus == ceiling.vcpus
-                && before.vcpus < has.vcpus.min(ceiling.vcpus)
-            {
+        if let Some((before, ceiling)) = self
+            .preparation(files)
+            .ok()
+            .and_then(|record| record.changes.sizes)
+        {
+            let has = Sizes::of(&is);
+            if is.max_vcpus == ceiling.vcpus && before.vcpus < has.vcpus.min(ceiling.vcpus) {
                 base.vcpus = Some(before.vcpus);
             }
-            if holds_memory
-                && is.memory == ceiling.memory
-                && before.memory < has.memory.min(ceiling.memory)
-            {
+            if is.memory == ceiling.memory && before.memory < has.memory.min(ceiling.memory) {
                 (base.balloon, base.shares) = (Some(before.memory), Some(0));
             }
         }
         base
     }
 
-    /// The size to which percentages refer, and the ceiling that the VM has with `settings`.
+    /// The admin's size, to which percentages refer, and the ceiling that the VM has with `settings`.
     pub(super) fn sizes_with(
         &self,
         files: &impl SharedFiles,
@@ -94,6 +90,11 @@ impl OwnedConfig {
             vcpus: next.sockets.saturating_mul(cores.unwrap_or(next.cores)),
             memory: memory.map_or(next.memory, Mib),
         };
-        (Sizes::of(&self.percentage_base(files)), ceiling)
+        let base = self.percentage_base(files);
+        let size = Sizes {
+            memory: base.unprepared().most_memory().min(base.most_memory()),
+            ..Sizes::of(&base)
+        };
+        (size, ceiling)
     }
 }

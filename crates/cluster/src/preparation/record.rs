@@ -12,6 +12,8 @@
 //! |---|---|---|---|
 //! | plain | no `options` | `prepare` | prepared |
 //! | prepared | `options`, and not `is_undone` | `prepare`, `rightsize` | prepared, with further `staged` values |
+//! | | | the agent follows an edit of the size | prepared, with the new size in `before` and `sizes` |
+//! | | | the agent takes the ceiling back | prepared, with the memory options at `before` |
 //! | | | `prepare --undo` | undone |
 //! | undone | `is_undone`; it counts as plain | `prepare` | prepared, with new `options` |
 //! | | | a rollback brings back all `staged` values | prepared |
@@ -36,7 +38,7 @@
 //! | overwritten | `is_overwritten` | a [`Repair`](super::Repair) writes it again | pending |
 //! | active | the guest has `to`; the change is not a manual edit | | |
 //!
-//! A record with the identity of another guest counts as empty.
+//! A record with the identity of another guest counts as empty. A copy of a prepared VM [inherits](super::origin) its preparation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,7 +46,7 @@ use serde::{Deserialize, Serialize};
 
 use super::percentage_base::Sizes;
 use crate::files::{FilesError, SharedFiles, check_format};
-use vm_autoscale_model::{Amount, Format, Method, Moment, Resource, Stored, VmId};
+use vm_autoscale_model::{Amount, Format, LastBoot, Method, Moment, Resource, Stored, VmId};
 
 /// The directory of the records.
 pub(crate) const PREPARED: &str = "vm-autoscale/prepared";
@@ -74,7 +76,7 @@ pub(super) struct Record {
 }
 
 /// The limits for which a resource was prepared. With `prepare: true`, the agent does not prepare for the same ones again.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PreparedRange {
     /// The minimum, if one was set.
     pub min: Option<Amount>,
@@ -84,6 +86,9 @@ pub struct PreparedRange {
     pub method: Method,
     /// Whether an obstacle, such as a silent balloon driver, prevented all growth.
     pub was_blocked: bool,
+    /// If the ceiling had to be lowered: the VMs whose boots were not measured then. A measurement can make room for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lowered: Option<BTreeMap<VmId, LastBoot>>,
 }
 
 /// The changes that `--undo` reverts.
@@ -99,6 +104,15 @@ pub(super) struct Changes {
     /// The sizes before the first `prepare`, and the most that the last one allows. `None` in a record of 0.2.0.
     #[serde(default)]
     pub(super) sizes: Option<(Sizes, Sizes)>,
+    /// The `sizes` before the last edits that the agent has followed, oldest first. A rollback can bring them back.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) earlier_sizes: Vec<(Sizes, Sizes)>,
+    /// The values with which a copy was found. The agent can have set them in the source, so they are no edits.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) copied: Values,
+    /// Whether the agent has followed an edit, or has taken the ceiling back.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) was_corrected: bool,
     /// Whether `prepare --undo` has reverted the fields above.
     #[serde(default)]
     pub(super) is_undone: bool,
@@ -170,9 +184,12 @@ impl Record {
         files.replace(&path(vm), &self.encode()?)
     }
 
-    /// Whether `rightsize` or an undo may have added values to `written`. Otherwise they all come from repairs.
+    /// Whether `rightsize`, an undo or a correction may have added values to `written`. Otherwise they all come from repairs.
     pub(super) fn has_values_of_commands(&self) -> bool {
-        self.changes.is_undone || !self.changes.resized.is_empty() || self.planned.is_some()
+        self.changes.is_undone
+            || self.changes.was_corrected
+            || !self.changes.resized.is_empty()
+            || self.planned.is_some()
     }
 
     /// The last change of `resource`, unless it is undone.

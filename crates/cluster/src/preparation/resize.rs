@@ -59,12 +59,14 @@ pub struct ResizePlan {
     pub values: BTreeMap<String, Option<String>>,
     /// Those of `values` that raise a running VM to the new size at once.
     pub live: Vec<Setting>,
+    /// The values that become pending again after `live`, which gives the running VM only a part of them.
+    pub after_live: Vec<Setting>,
     /// Whether a running VM has the new size only through `live` or a power cycle.
     pub is_pending: bool,
     /// The configured values of the resource.
     target: Values,
     /// The part of the record that the change replaces.
-    changes: Changes,
+    pub(super) changes: Changes,
 }
 
 /// The answer to a [`Resize`].
@@ -177,7 +179,7 @@ impl OwnedConfig {
             != self.size(&self.layers(record, resource).actual, resource)
     }
 
-    fn layers(&self, record: &Record, resource: Resource) -> Layers {
+    pub(super) fn layers(&self, record: &Record, resource: Resource) -> Layers {
         let (mut actual, mut plain) = (Values::new(), Values::new());
         for name in rules::options(resource) {
             let value = match record.written.get(name) {
@@ -194,7 +196,7 @@ impl OwnedConfig {
     }
 
     /// The configuration at the next start, with `values`.
-    fn with_values(&self, values: &Values) -> VmConfig {
+    pub(super) fn with_values(&self, values: &Values) -> VmConfig {
         let mut lines = ConfigLines::new(&self.text);
         for (name, value) in values {
             lines.set_now(name, value.as_deref());
@@ -202,7 +204,7 @@ impl OwnedConfig {
         VmConfig::parse(&lines.text()).next().clone()
     }
 
-    fn size(&self, values: &Values, resource: Resource) -> Option<Amount> {
+    pub(super) fn size(&self, values: &Values, resource: Resource) -> Option<Amount> {
         size_of(&self.with_values(values).configured_options(), resource)
     }
 
@@ -215,7 +217,7 @@ impl OwnedConfig {
             .then_some(step)
     }
 
-    fn resized(&self, values: &Values, size: Amount, ceiling: Option<Amount>) -> Values {
+    pub(super) fn resized(&self, values: &Values, size: Amount, ceiling: Option<Amount>) -> Values {
         let settings = rules::settings(&self.with_values(values), size, ceiling);
         let mut values = values.clone();
         values.extend(
@@ -395,7 +397,7 @@ impl OwnedConfig {
         }
     }
 
-    fn update_sizes(&self, record: &mut Record, new: &Layers, resource: Resource) {
+    pub(super) fn update_sizes(&self, record: &mut Record, new: &Layers, resource: Resource) {
         if let Some((base, ceiling)) = &mut record.changes.sizes {
             let plain = Sizes::of(&self.with_values(&new.plain).configured_options());
             let actual = self.with_values(&new.actual);
@@ -407,7 +409,7 @@ impl OwnedConfig {
     }
 
     /// The plan that makes `target` the configured values.
-    fn plan_for(
+    pub(super) fn plan_for(
         &self,
         (from, to): (Amount, Amount),
         target: Values,
@@ -444,6 +446,7 @@ impl OwnedConfig {
             to,
             values,
             live,
+            after_live: Vec::new(),
             is_pending: self.config.kind() == GuestKind::Qemu && size != Some(to),
             target,
             changes,

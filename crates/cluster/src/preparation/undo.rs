@@ -9,9 +9,9 @@ use crate::authorization::Denied;
 use crate::facts::VmFacts;
 use crate::files::{FilesError, SharedFiles};
 use crate::notes::with_line;
-use vm_autoscale_model::{SizeOption, Undone, VmId};
+use vm_autoscale_model::{LastBoot, Resource, SizeOption, Undone, VmId};
 use vm_autoscale_pve::VmConfig;
-use vm_autoscale_pve::advice::deflation;
+use vm_autoscale_pve::advice::{deflation, resize as rules};
 
 /// Pairs of a limiting option and the option that it limits.
 const HOLDING: [(&str, &str); 2] = [("vcpus", "cores"), ("balloon", "memory")];
@@ -173,6 +173,36 @@ impl OwnedConfig {
         record.changes.is_undone = true;
         self.write_values(files, &mut record, &values, |name| !runs || is_idle(name))?;
         Ok(undone)
+    }
+
+    /// Whether `prepare` has given the VM a `memory` that only its balloon keeps from it at its next start.
+    ///
+    /// # Errors
+    /// The record cannot be read.
+    pub fn has_ceiling(&self, files: &impl SharedFiles) -> Result<bool, FilesError> {
+        let next = self
+            .config
+            .next_as_configured(&self.configured)
+            .configured_options();
+        Ok(next.most_memory() < next.memory
+            && self.has_pending(&self.preparation(files)?, "memory"))
+    }
+
+    /// Takes back the memory options of a VM without a balloon driver, as [`Self::undo`] does. It is prepared again once it has one.
+    ///
+    /// # Errors
+    /// The VM would not start, or the files cannot be written. The call can be repeated.
+    pub fn undo_ceiling(&self, files: &impl SharedFiles, runs: bool) -> Result<(), Denied> {
+        let mut record = self.preparation(files)?;
+        let (mut values, _) = self.earlier_values(&record);
+        values.retain(|name, _| {
+            name == "args" || rules::options(Resource::Memory).contains(&name.as_str())
+        });
+        (record.changes.was_corrected, record.changes.deflate_on_oom) = (true, false);
+        if let Some(range) = record.ranges.get_mut(&Resource::Memory) {
+            range.lowered = Some([(self.vm, LastBoot::NoDriver)].into());
+        }
+        self.write_values(files, &mut record, &values, |_| !runs)
     }
 
     /// Removes the line in the notes and the shared data of a released VM, if pending values of `rightsize` or an undo replace

@@ -35,3 +35,35 @@ impl<T: Scalar> Scalar for Bound<T> {
         }
     }
 }
+
+/// A limit, with the way in which it was written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WrittenLimit<T> {
+    /// The limit.
+    pub bound: Bound<T>,
+    /// The size, if it is a number without a unit.
+    pub bare: Option<T>,
+}
+
+impl<T: Scalar + Copy> Scalar for WrittenLimit<T> {
+    fn expected() -> String {
+        Bound::<T>::expected()
+    }
+
+    fn form() -> ValueForm {
+        Bound::<T>::form()
+    }
+
+    fn read(text: &str) -> Result<Self, Option<String>> {
+        let bound = Bound::read(text)?;
+        let bare = match bound {
+            Bound::Size(size) if text.bytes().all(|byte| byte.is_ascii_digit()) => Some(size),
+            _ => None,
+        };
+        Ok(Self { bound, bare })
+    }
+
+    fn show(&self) -> String {
+        self.bound.show()
+    }
+}

@@ -92,6 +92,10 @@ impl Evaluation<'_> {
             balloon.record_size(vm, size, self.now);
             to_target = balloon.distance_to_target(vm, self.now);
         }
+        if resource == Resource::Memory {
+            let boots = &mut learned.state_mut(vm.id, resource).boots;
+            boots.record_reading(vm, to_target != Size::ZERO, self.now);
+        }
         let methods = self.methods(vm, resource, learned)?;
         let methods = methods.with_moving_balloon(to_target);
         if let Some(uptime) = vm.uptime.get() {

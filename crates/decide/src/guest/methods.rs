@@ -259,7 +259,7 @@ fn container_method(
 ) -> Result<Method, Reason> {
     match resource {
         Resource::Cpu => match settings.cpu.method {
-            CpuMethod::Off => Err(fixed(FixedBy::CpuOff)),
+            CpuMethod::Off => Err(fixed(settings.why_off(Resource::Cpu))),
             CpuMethod::Vcpus => Ok(Method::Cores),
             CpuMethod::Cpulimit => Ok(Method::ContainerCpuLimit),
             CpuMethod::Auto if vm.configured_options.cpulimit.is_some() => {
@@ -269,7 +269,7 @@ fn container_method(
             CpuMethod::Auto => Err(Reason::Unlimited),
         },
         Resource::Memory => match settings.memory.method {
-            MemoryMethod::Off => Err(fixed(FixedBy::MemoryOff)),
+            MemoryMethod::Off => Err(fixed(settings.why_off(Resource::Memory))),
             MemoryMethod::Auto => Ok(Method::Limit),
             MemoryMethod::Balloon | MemoryMethod::Dimm => {
                 Err(Reason::from(MethodObstacle::MethodOfVms))
@@ -311,7 +311,7 @@ fn cpu_methods(
     let one_core = Cores::whole(1);
     let most = settings.cpu.max.unwrap_or(one_core);
     match settings.cpu.method {
-        CpuMethod::Off => Err(fixed(FixedBy::CpuOff)),
+        CpuMethod::Off => Err(fixed(settings.why_off(Resource::Cpu))),
         CpuMethod::Cpulimit => usable(Method::Cpulimit).map(Methods::single_method),
         CpuMethod::Auto if vm.configured_options.cpulimit.is_some() => {
             let cpu_limit = usable(Method::Cpulimit)?;
@@ -397,7 +397,7 @@ fn memory_methods(
         Ok(dimms)
     };
     match settings.memory.method {
-        MemoryMethod::Off => Err(fixed(FixedBy::MemoryOff)),
+        MemoryMethod::Off => Err(fixed(settings.why_off(Resource::Memory))),
         MemoryMethod::Balloon => balloon().map(Methods::single_method),
         MemoryMethod::Dimm => dimms().map(Methods::single_method),
         MemoryMethod::Auto => match (balloon(), dimms()) {

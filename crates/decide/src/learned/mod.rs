@@ -1,18 +1,19 @@
 //! The state that decisions keep between ticks and restarts: cooldowns, low readings, failures, policies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use vm_autoscale_model::{
-    ChangeResult, Format, Identity, LearnedState, Method, Moment, Outcome, Resource, Size, Stored,
-    VmId, VmView,
+    ChangeResult, Format, Identity, LastBoot, LearnedState, Method, Moment, Outcome, Resource,
+    Size, Snapshot, Stored, VmId, VmView,
 };
 
 mod backoff;
 mod balloon;
+mod boots;
 mod cache_growth;
 mod kills;
 mod lead;
@@ -55,6 +56,9 @@ pub struct Learned {
     /// The last decision during which a command gave memory to a VM.
     #[serde(skip)]
     committed: Option<Moment>,
+    /// The guests whose arrival on this node is noted.
+    #[serde(skip)]
+    arrived: BTreeSet<VmId>,
     #[serde(skip)]
     pub(super) stops: stops::Stops,
     /// The rise of the memory that is in use on the node.
@@ -71,6 +75,7 @@ impl Default for Learned {
             was_reduced: BTreeMap::new(),
             memory: None,
             committed: None,
+            arrived: BTreeSet::new(),
             stops: stops::Stops::default(),
             node_usage: node_usage::NodeUsage::default(),
         }
@@ -122,6 +127,38 @@ impl Learned {
     /// The state of one resource of one VM, for an update.
     pub(super) fn state_mut(&mut self, vm: VmId, resource: Resource) -> &mut ResourceLearned {
         self.vms.entry(vm).or_default().state_mut(resource)
+    }
+
+    /// What the agent has seen of the last boot of `vm`.
+    pub fn last_boot(&self, vm: VmId) -> LastBoot {
+        self.state(vm, Resource::Memory).boots.last
+    }
+
+    /// A state that has nothing but the last `boots` of some VMs.
+    pub fn with_boots(boots: impl IntoIterator<Item = (VmId, LastBoot)>) -> Self {
+        let mut learned = Self::default();
+        for (vm, boot) in boots {
+            learned.state_mut(vm, Resource::Memory).boots.last = boot;
+        }
+        learned
+    }
+
+    /// Adds each VM that has migrated in without being managed to the [`Self::possibly_reduced`], once. The agent of its last node can have
+    /// reclaimed memory, which only QEMU knows.
+    pub(super) fn note_arrivals(&mut self, snapshot: &Snapshot) {
+        let arrived = &snapshot.host.demand.arrived;
+        let is_examined = |vm: &VmId| snapshot.vms.get(vm).is_some_and(|vm| vm.resumed);
+        self.arrived
+            .retain(|vm| arrived.contains(vm) || is_examined(vm));
+        for vm in arrived {
+            if self.arrived.insert(*vm) {
+                for resource in Resource::ALL {
+                    self.state_mut(*vm, resource)
+                        .was_automatic
+                        .take_if(|was| !*was);
+                }
+            }
+        }
     }
 
     /// Observes `vm` anew if it has another UUID: Proxmox VE gives the number of a deleted guest to the next one. Holds

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::boots::Boots;
 use super::cache_growth::CacheGrowth;
 use super::kills::Kills;
 use super::lead::Lead;
@@ -62,6 +63,9 @@ pub(crate) struct ResourceLearned {
     /// Whether the guest brings plugged vCPUs online. Empty for memory.
     #[serde(default, skip_serializing_if = "OfflineVcpus::is_empty")]
     pub(crate) offline_vcpus: OfflineVcpus,
+    /// What a boot takes of a ceiling. Empty for CPU.
+    #[serde(default, skip_serializing_if = "Boots::is_empty")]
+    pub(crate) boots: Boots,
     /// The target of the balloon or of the memory limit. Empty for CPU.
     #[serde(default, skip_serializing_if = "BalloonState::is_empty")]
     pub(crate) balloon: BalloonState,
@@ -211,6 +215,7 @@ impl ResourceLearned {
         self.keep_cache_until = None;
         self.balloon = BalloonState::default();
         self.offline_vcpus = OfflineVcpus::default();
+        self.boots = Boots::default();
         self.lead = None;
         self.cache_growth = None;
         self.no_cache_growth_until = None;

@@ -17,8 +17,8 @@ mod terms;
 use std::collections::BTreeMap;
 
 use vm_autoscale_model::{
-    ContainerView, HostLimits, MemoryAccount, MemoryDemand, Method, Mib, Missing, Moment, Reading,
-    ReclaimCause, Resource, Size, Snapshot, VmId, VmView,
+    ContainerView, HostLimits, LastBoot, MemoryAccount, MemoryDemand, Method, Mib, Missing, Moment,
+    NextStart, Reading, ReclaimCause, Resource, Size, Snapshot, VmId, VmView,
 };
 
 use crate::guest::NodePressure;
@@ -63,6 +63,7 @@ pub(crate) struct NodeMemory {
     just_stopped: Mib,
     peaks: BTreeMap<VmId, Mib>,
     stopped: BTreeMap<VmId, Mib>,
+    boots: BTreeMap<VmId, LastBoot>,
     /// The reason why `untouched` is incomplete.
     pub(crate) unknown: Option<Missing>,
     /// The memory that the running shrinks will free.
@@ -212,8 +213,9 @@ impl NodeMemory {
             untouched: terms.untouched(),
             requested: terms.requested,
             starting: terms.starting(),
-            peaks: peaks(snapshot),
-            stopped: stopped(snapshot),
+            peaks: peaks(snapshot, learned),
+            stopped: stopped(snapshot, learned),
+            boots: boots(snapshot, learned),
             expected_rise: learned.node_usage.ahead().max(terms.rise_of_starts()),
             just_stopped: learned.stops.record(&terms.sizes, now),
             unknown: unselected(&snapshot.host).err(),
@@ -284,6 +286,7 @@ impl NodeMemory {
                 capacity: self.capacity,
                 peaks: self.peaks,
                 stopped: self.stopped,
+                boots: self.boots,
             }),
             Err,
         )
@@ -315,21 +318,39 @@ impl NodeMemory {
 }
 
 /// See [`MemoryAccount::peaks`].
-fn peaks(snapshot: &Snapshot) -> BTreeMap<VmId, Mib> {
+fn peaks(snapshot: &Snapshot, learned: &Learned) -> BTreeMap<VmId, Mib> {
     let demand = &snapshot.host.demand;
     let managed = running(snapshot).filter(|vm| vm.container.is_none());
     let mut peaks = demand.sizes.clone();
     peaks.extend(managed.map(|vm| (vm.id, vm.configured_options.most_memory())));
     for (vm, start) in demand.starts.iter().filter(|(_, start)| start.is_expected) {
         let peak = peaks.entry(*vm).or_insert(start.size);
-        *peak = start.unasked.max(*peak);
+        let unasked = learned
+            .last_boot(*vm)
+            .unasked(start.ceiling.unwrap_or_default(), start.deflates);
+        *peak = unasked.max(*peak);
     }
     peaks
 }
 
+/// See [`MemoryAccount::boots`].
+fn boots(snapshot: &Snapshot, learned: &Learned) -> BTreeMap<VmId, LastBoot> {
+    let boot = |(vm, start): (&VmId, &NextStart)| {
+        let boot = learned.last_boot(*vm);
+        (start.ceiling > Some(start.size) || !boot.is_unknown()).then_some((*vm, boot))
+    };
+    snapshot
+        .host
+        .demand
+        .starts
+        .iter()
+        .filter_map(boot)
+        .collect()
+}
+
 /// See [`MemoryAccount::stopped`].
-fn stopped(snapshot: &Snapshot) -> BTreeMap<VmId, Mib> {
-    let peaks = peaks(snapshot);
+fn stopped(snapshot: &Snapshot, learned: &Learned) -> BTreeMap<VmId, Mib> {
+    let peaks = peaks(snapshot, learned);
     let starts = snapshot.host.demand.starts.iter();
     starts
         .filter(|(vm, _)| !peaks.contains_key(vm))

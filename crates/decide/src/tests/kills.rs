@@ -3,7 +3,7 @@
 use super::budget::{per_day, with_budget};
 use super::capacity::holding;
 use super::*;
-use vm_autoscale_model::{Change, PolicyKind, ProgramAnswer};
+use vm_autoscale_model::{Change, Pause, PolicyKind, ProgramAnswer};
 
 const POLICIES: [PolicyKind; 3] = [
     PolicyKind::Adaptive,
@@ -21,7 +21,7 @@ enum PressureEvent {
     Spike(u64),
 }
 
-/// A locked VM with `has` of its 16 GiB that has shown `pressure_event`, and needs 3000 MiB now.
+/// During a pause, a VM with `has` of its 16 GiB that has shown `pressure_event`, and needs 3000 MiB now.
 fn after(pressure_event: PressureEvent, policy: PolicyKind, has: Mib) -> Harness {
     let before = if let PressureEvent::DropFrom(need) = pressure_event {
         need
@@ -30,7 +30,7 @@ fn after(pressure_event: PressureEvent, policy: PolicyKind, has: Mib) -> Harness
     };
     let mut harness = Harness::with_vms([holding(101, has, before)]);
     harness.profile().policy = policy;
-    harness.vm(101).lock = Some("migrate".into());
+    harness.snapshot.cluster.pause = Some(Pause::new("root", NOW, "", false));
     harness.step();
     let memory = &mut harness.vm(101).memory;
     memory.need = memory_need(3000).map(|mut need| {
@@ -48,10 +48,10 @@ fn after(pressure_event: PressureEvent, policy: PolicyKind, has: Mib) -> Harness
     harness
 }
 
-/// The sizes to which the memory grows if the lock ends after `minutes`.
+/// The sizes to which the memory grows if the pause ends after `minutes`.
 fn scale_ups(mut harness: Harness, minutes: u64) -> Vec<f64> {
     harness.snapshot = later(harness.snapshot, Duration::from_secs(minutes * 60));
-    harness.vm(101).lock = None;
+    harness.snapshot.cluster.pause = None;
     let changes = (0..20).flat_map(|_| harness.step().changes);
     let grows = |change: &Change| change.method == Method::Balloon && change.grows();
     changes
@@ -124,7 +124,7 @@ fn a_guest_with_a_kill_at_its_maximum_does_not_fit() {
 #[test]
 fn a_kill_below_the_maximum_does_not_ask_for_a_higher_maximum() {
     let mut harness = after(PressureEvent::Counter, PolicyKind::Adaptive, Mib::gib(14));
-    harness.vm(101).lock = None;
+    harness.snapshot.cluster.pause = None;
     harness.step();
     assert_eq!(
         harness.vm(101).memory.balloon.actual.get(),
@@ -199,7 +199,7 @@ fn a_cap_on_changes_does_not_prevent_the_scale_up_after_a_kill() {
 fn the_drop_of_a_restart_is_no_kill() {
     for (uptime, expected) in [(3600, &[12_288.0][..]), (2, &[])] {
         let mut harness = Harness::with_vms([holding(101, Mib::gib(8), 8000)]);
-        harness.vm(101).lock = Some("migrate".into());
+        harness.snapshot.cluster.pause = Some(Pause::new("root", NOW, "", false));
         harness.step();
         harness.vm(101).memory.need = memory_need(800);
         harness.vm(101).uptime = Reading::known(Duration::from_secs(uptime), NOW, Source::Proc);
@@ -266,7 +266,7 @@ fn a_drop_during_a_gap_in_the_readings_is_no_kill() {
     for (minutes, expected) in [(1, &[12_288.0][..]), (30, &[])] {
         let mut harness = Harness::with_vms([holding(101, Mib::gib(8), 7800)]);
         harness.vm(101).uptime = Reading::known(Duration::from_secs(86_400), NOW, Source::Proc);
-        harness.vm(101).lock = Some("migrate".into());
+        harness.snapshot.cluster.pause = Some(Pause::new("root", NOW, "", false));
         harness.step();
         harness.vm(101).memory.need = memory_need(3000);
         assert_eq!(scale_ups(harness, minutes), expected);

@@ -75,3 +75,19 @@ fn a_busy_node_refuses_only_the_cores_above_the_configured_ones() {
     let targets = Vec::from_iter(harness.tick().changes.iter().map(|change| change.to));
     assert_eq!(targets, [Amount::vcpus(3)]);
 }
+
+#[test]
+fn a_vm_that_arrives_reduced_gets_its_memory_although_it_is_not_managed() {
+    let mut arrived = vm(101);
+    (arrived.tags, arrived.resumed, arrived.set_by_agent) =
+        (Vec::new(), true, vec![Method::Balloon]);
+    let mut harness = Harness::with_vms([]);
+    harness.snapshot.host.demand.arrived.insert(arrived.id);
+    harness.tick();
+    assert_eq!(
+        Vec::from_iter(harness.learned.possibly_reduced()),
+        [arrived.id]
+    );
+    harness.snapshot.vms.insert(arrived.id, arrived);
+    assert_eq!(memory_targets(&mut harness), [Amount::Memory(Mib::gib(16))]);
+}

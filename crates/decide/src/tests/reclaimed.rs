@@ -58,7 +58,8 @@ fn running(harness: &mut Harness, from: u64, to: u64) {
 type Trouble = fn(&mut Harness);
 
 /// The conditions that block every command.
-const TROUBLES: [(&str, Trouble); 9] = [
+const TROUBLES: [(&str, Trouble); 10] = [
+    ("migration", |it| it.vm(101).lock = Some("migrate".into())),
     ("backup", |it| it.vm(101).lock = Some("backup".into())),
     ("snapshot", |it| it.vm(101).lock = Some("snapshot".into())),
     ("no quorum", |it| {
@@ -111,11 +112,8 @@ fn reclaimed_memory_is_returned_in_any_trouble_and_a_guest_grows_in_most() {
 }
 
 #[test]
-fn only_a_pause_and_a_migration_stop_returning_memory() {
+fn only_a_pause_stops_returning_memory() {
     let mut harness = reclaimed(3900);
-    harness.vm(101).lock = Some("migrate".into());
-    assert_eq!(harness.tick().changes, []);
-    harness.vm(101).lock = None;
     harness.snapshot.cluster.pause = Some(Pause::new("root", NOW, "", false));
     let plan = harness.tick();
     assert_eq!(

@@ -131,6 +131,7 @@ impl fmt::Display for FixedBy {
         f.write_str(match self {
             Self::CpuOff => "cpu.method is off",
             Self::MemoryOff => "memory.method is off",
+            Self::AmbiguousLimit => "a limit looks like a percentage without its sign",
             Self::OneCore => "the VM has one core",
             Self::Text(text) => text,
         })

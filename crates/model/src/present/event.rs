@@ -231,6 +231,8 @@ impl Problem {
             Self::Unmeasured(_, resource) => format!("{resource} cannot be measured or changed"),
             Self::Unreadable(_) => "settings are unreadable or invalid".to_owned(),
             Self::OfflineVcpus(_) => "leaves new vCPUs offline".to_owned(),
+            Self::UnconfirmedNeed(_) => "reports a need that the node does not see".to_owned(),
+            Self::NotSelected(_) => "prepared, but not managed on its node".to_owned(),
             Self::Program(_) => "the policy program does not answer".to_owned(),
             Self::Failover(FailoverRisk::Memory) => "too little memory for a failover".to_owned(),
             Self::Failover(FailoverRisk::Quorum) => "no quorum if a node fails".to_owned(),
@@ -284,6 +286,10 @@ fn solved(problem: &Problem, guest: &str) -> String {
             format!("the {guest}'s {resource} can be changed again")
         }
         Problem::OfflineVcpus(_) => "the guest has no offline vCPUs".to_owned(),
+        Problem::UnconfirmedNeed(_) => {
+            format!("the {guest} no longer lacks memory for a need that the node does not see")
+        }
+        Problem::NotSelected(_) => "the VM is no longer left unmanaged with a ceiling".to_owned(),
         Problem::NextStart(_) => "the options of the VM no longer contradict each other".to_owned(),
         Problem::Rightsized(_) => format!("the {guest} is no longer starved at its reduced size"),
         Problem::Killed(_) => "the OOM kill is no longer recent".to_owned(),

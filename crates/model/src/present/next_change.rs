@@ -89,7 +89,7 @@ impl Reason {
             Self::FirstLowReading => "the next reading is low as well".to_owned(),
             Self::OneThread { .. } => "more than one thread of the guest has work".to_owned(),
             Self::UnconfirmedNeed { .. } => {
-                format!("the guest writes to the memory that it reports as needed; `memory.min` sets a minimum size for the {guest}")
+                format!("the guest writes to the memory that it reports as needed; `memory.min` with `shrink: when_needed` sets a minimum size for the {guest}")
             }
             Self::Booting => "the boot has ended".to_owned(),
             Self::GuestIgnores { .. } => "the guest brings its vCPUs online".to_owned(),
@@ -147,6 +147,7 @@ impl Reason {
             Self::Unmeasured { .. } | Self::Unreadable { .. } => "the values can be read".to_owned(),
             Self::NoMethod { .. } => format!("the {guest} allows a live change: see `vm-autoscale doctor {vm}`"),
             Self::Fixed { why: FixedBy::OneCore } => format!("cpu.max allows more cores, and `vm-autoscale prepare {vm}` has added them"),
+            Self::Fixed { why: FixedBy::AmbiguousLimit } => format!("the limit is corrected: see `vm-autoscale doctor {vm}`"),
             Self::Fixed { .. } => format!("{}.method is no longer off", resource.key()),
             Self::BackingOff { until, .. } => {
                 format!("the failed change is tried again, in {}", remaining(*until, now))

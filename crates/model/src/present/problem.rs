@@ -1,12 +1,13 @@
 //! The sentences of problems, for events and `doctor`.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use super::reason::committed_suffix;
 use crate::report::{GuestNeed, grow_command};
 use crate::{
-    Amount, Argv, GuestKind, HostLimits, Method, MethodObstacle, Moment, Reading, Reason, Resource,
-    Verdict, VmId, VmName, command_line, sufficient_size,
+    Amount, Argv, GuestKind, HostLimits, Method, MethodObstacle, Moment, NodeName, Reading, Reason,
+    Resource, Verdict, VmId, VmName, command_line, sufficient_size,
 };
 
 /// The reason why the agent changes no VM of the cluster; `None` if the cluster has quorum.
@@ -79,6 +80,30 @@ pub fn killed_in_container(name: &VmName, at: Moment) -> String {
 pub fn killed_process(at: Moment) -> String {
     format!(
         "the node ran out of memory at {at}, and its OOM killer ended a process of a VM; `journalctl -k` names it"
+    )
+}
+
+/// The remedy for nodes that select different guests.
+const SHARE_SETTINGS: &str = "move `select` and `vms` from /etc/vm-autoscale/config.yaml to /etc/pve/vm-autoscale/config.yaml, which all nodes read";
+
+/// The managed `guests` that the agents of other `nodes` would not manage.
+pub fn selected_only_here(guests: &[VmId], nodes: &BTreeSet<NodeName>) -> String {
+    const NAMED: usize = 5;
+    let mut names = Vec::from_iter(guests.iter().take(NAMED).map(ToString::to_string));
+    names.extend((guests.len() > NAMED).then(|| format!("and {} more", guests.len() - NAMED)));
+    let guest = if guests.len() == 1 { "guest" } else { "guests" };
+    let nodes = Vec::from_iter(nodes.iter().map(ToString::to_string));
+    format!(
+        "a migration or a failover to {} would end the scaling of {guest} {}, because the `select` of this node does not apply there; {SHARE_SETTINGS}",
+        nodes.join(" or "),
+        names.join(", ")
+    )
+}
+
+/// A prepared VM that only the agent of another `node` would manage.
+pub fn selected_only_there(node: &NodeName) -> String {
+    format!(
+        "the VM is prepared, but does not grow, because `select` has it on {node} and not on this node; on {node}, {SHARE_SETTINGS}"
     )
 }
 
@@ -251,6 +276,10 @@ pub fn verdict_problem(verdict: &Verdict, host: &HostLimits) -> Option<String> {
             format!("the NUMA nodes to which the VM is bound have {free} free")
         }
         Reason::Unmeasured { why } => unchanged_resource(verdict.resource, why),
+        Reason::UnconfirmedNeed { reports, seen } => format!(
+            "the guest reports a need of {reports} and does not grow, because the node sees only {seen} in use. If it reserves huge \
+             pages, reserve fewer, or give it more with `memory.min`"
+        ),
         // The built-in setting, the configured minimum and a change of the method are no problems. Offline vCPUs have their own.
         Reason::NoMethod {
             why:

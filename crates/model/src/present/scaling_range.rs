@@ -1,7 +1,7 @@
 //! The line about the range of one resource.
 
 use super::vcpus::{ADD_UDEV_RULE, cpu_limit_offer};
-use crate::{Gap, Resource, ScalingRange, VmId};
+use crate::{AmbiguousLimit, Gap, Resource, ScalingRange, VmId};
 
 impl ScalingRange {
     /// The line for the guest `vm`, which continues its name: "memory can reach 2 of the 16 GiB that you allow. Run …"
@@ -64,6 +64,9 @@ impl ScalingRange {
                 "{resource} changes only when you run `vm-autoscale apply {vm}`: the mode is not auto."
             ),
             Gap::MethodOff => format!("{resource} stays at {size}: {key}.method is off."),
+            Gap::AmbiguousLimit { limit } => {
+                format!("{resource} stays at {size}: {}.", limit.sentence(resource))
+            }
             Gap::Blocked { why } => format!("{reach}: {why}."),
             Gap::Unknown { why } => format!("the range of {resource} is not known yet: {why}."),
         }
@@ -111,5 +114,20 @@ impl ScalingRange {
         } else {
             format!(", and shrinks to {least} only if the node is low on memory")
         }
+    }
+}
+
+impl AmbiguousLimit {
+    /// The doubt about this limit of `resource`, with its remedies.
+    pub fn sentence(self, resource: Resource) -> String {
+        let (key, number) = (resource.key(), self.number);
+        let end = if self.is_max { "max" } else { "min" };
+        let size = match resource {
+            Resource::Cpu => "a number of cores that the guest can have".to_owned(),
+            Resource::Memory => format!("{number}MiB if you mean that size"),
+        };
+        format!(
+            "{key}.{end} is {number}, which looks like a percentage without its sign. Write {number}%, or {size}"
+        )
     }
 }

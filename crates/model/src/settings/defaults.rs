@@ -79,6 +79,7 @@ impl Default for VmSettings {
             },
             shrink: Shrink::Auto,
             relative: crate::RelativeLimits::default(),
+            ambiguous: crate::AmbiguousLimits::default(),
             guest_agent: GuestAgentUse::Auto,
             has_own_cpu_max: false,
             prepare: false,

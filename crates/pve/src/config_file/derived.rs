@@ -198,16 +198,12 @@ impl VmConfig {
         let next = self.next();
         let has_ceiling =
             next.shares == Some(0) && next.balloon > Some(Mib::ZERO) && !next.is_windows();
-        let unasked = if has_ceiling {
-            NextStart::unasked(next.memory, next.deflate_on_oom == Some(true))
-        } else {
-            Mib::ZERO
-        };
         let size = next.memory_given();
         let is_expected = next.starts_with_node || has_ceiling && size < next.memory;
         (self.container.is_none() && !self.template).then_some(NextStart {
             size,
-            unasked,
+            ceiling: has_ceiling.then_some(next.memory),
+            deflates: next.deflate_on_oom == Some(true),
             is_expected,
         })
     }

@@ -7,12 +7,10 @@
 //! A type, key or value that is not known here can change the placement, so it is named, and never skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
 
 use serde_json::Value;
 
 use vm_autoscale_host::ReadError;
-use vm_autoscale_host::file::read_lines;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::failover::{Counted, HaRules, HaState, Scheduler};
 use vm_autoscale_model::{NodeName, VmId};
@@ -216,26 +214,12 @@ fn bundles(rules: &[Section<'_>]) -> Vec<BTreeSet<VmId>> {
 
 /// The guests that the HA manager of this node counts, by the version of its package (its changelog of 5.1.2). Blocks.
 pub fn counted_by_manager(layout: &Layout) -> Option<Counted> {
-    let (mut is_manager, mut version) = (false, Vec::<u32>::new());
-    let read = read_lines(&layout.root().join("var/lib/dpkg/status"), |line| {
-        match line.trim_end().split_once(": ") {
-            Some(("Package", name)) => is_manager = name == "pve-ha-manager",
-            Some(("Version", text)) if is_manager => {
-                version.extend(
-                    text.split(['.', '-', '+'])
-                        .map_while(|it| it.parse::<u32>().ok()),
-                );
-                return ControlFlow::Break(());
-            }
-            _ => {}
-        }
-        ControlFlow::Continue(())
-    });
-    read.ok()?;
-    Some(match *version.first_chunk()? >= [5, 1, 2] {
-        true => Counted::AllGuests,
-        false => Counted::HaGuests,
-    })
+    Some(
+        match crate::packages::version(layout, "pve-ha-manager")? >= [5, 1, 2] {
+            true => Counted::AllGuests,
+            false => Counted::HaGuests,
+        },
+    )
 }
 
 /// The guest of `vm:101` or `ct:200`.

@@ -27,7 +27,7 @@ pub(super) fn absence(
     let Some(vm) = vm.filter(|_| is_judged) else {
         return Absence::Solved;
     };
-    if matches!(problem, Problem::NextStart(_)) {
+    if matches!(problem, Problem::NextStart(_) | Problem::NotSelected(_)) {
         return match snapshot.vms.get(&vm.id) {
             Some(vm) if vm.owner != snapshot.node => Absence::NotJudged(ProblemEnd::Moved),
             _ => Absence::Solved,
@@ -87,7 +87,7 @@ fn is_replaced(problem: &Problem, verdict: &Verdict) -> bool {
         _ if problem.resource().is_none() => false,
         Reason::Unmeasured { .. }
         | Reason::Fixed {
-            why: FixedBy::CpuOff | FixedBy::MemoryOff,
+            why: FixedBy::CpuOff | FixedBy::MemoryOff | FixedBy::AmbiguousLimit,
         } => true,
         Reason::NoMethod { .. } => is_checked_last || verdict.need.value().is_none(),
         Reason::BackingOff { .. }

@@ -127,7 +127,12 @@ impl Guest {
         }
         if !self.is_awake() {
             self.boot(machine, dt);
-            return Vec::new();
+            // udev applies its rules to the devices that were plugged during the boot before any service starts.
+            return if self.is_awake() {
+                self.react(machine, now)
+            } else {
+                Vec::new()
+            };
         }
         let reactions = self.react(machine, now);
         let presses = self.move_balloon(machine, dt);

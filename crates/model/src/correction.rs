@@ -1,0 +1,49 @@
+//! The changes of a preparation that the agent makes without a new limit or a command.
+
+use crate::{Amount, Mib, VmId};
+
+/// One such change.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Correction {
+    /// An edit in Proxmox VE is the new configured size, and the VM is prepared for it.
+    Resized {
+        /// The size before.
+        from: Amount,
+        /// The new size.
+        to: Amount,
+    },
+    /// The memory options are taken back, because the guest has no balloon driver.
+    CeilingUndone {
+        /// The memory that the running guest keeps.
+        until_power_cycle: Option<Mib>,
+    },
+}
+
+impl Correction {
+    /// The line about the `corrections` of one command, which continues the name of `vm`; `None` if there are none.
+    pub fn sentence(corrections: &[Self], vm: VmId) -> Option<String> {
+        let part = |correction: &Self| {
+            match correction {
+            Self::Resized { from, to } => format!("the edit in Proxmox VE sets the configured {} to {to} (was {from})", to.resource()),
+            Self::CeilingUndone { until_power_cycle: None } => "its balloon driver has not answered, so the agent has taken its memory ceiling back".to_owned(),
+            Self::CeilingUndone { until_power_cycle: Some(ceiling) } => format!(
+                "its balloon driver has not answered, so the guest can take its whole ceiling of {ceiling}. The undo of its memory options is \
+                 pending; run `qm reboot {vm}`"
+            ),
+        }
+        };
+        Some(match corrections {
+            [] => return None,
+            [
+                Self::Resized { from, to },
+                Self::Resized {
+                    from: other_from,
+                    to: other_to,
+                },
+            ] => format!(
+                "the edit in Proxmox VE sets the configured size to {to} and {other_to} (was {from} and {other_from})"
+            ),
+            _ => Vec::from_iter(corrections.iter().map(part)).join("; "),
+        })
+    }
+}
