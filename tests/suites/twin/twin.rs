@@ -259,6 +259,25 @@ fn days_with_databases_pass_the_gate() {
 }
 
 #[test]
+fn days_with_resizes_clones_and_restores_pass_the_gate() {
+    let days = for_all_seeds(|seed| {
+        // Half of the seeds keep the time of the gate within its limit.
+        seed.is_multiple_of(2).then(|| {
+            let day = generate::administered_day(seed);
+            let run = run(&day);
+            ("administered", day, run)
+        })
+    });
+    let days = Vec::from_iter(days.into_iter().flatten());
+    check(
+        "Days with resizes, clones and restores",
+        &["administered"],
+        &days,
+        describe,
+    );
+}
+
+#[test]
 fn failovers_after_a_yes_pass_the_gate() {
     let runs = for_all_seeds(|seed| {
         let failover = Failover::draw(seed);

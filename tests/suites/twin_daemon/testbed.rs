@@ -536,7 +536,9 @@ impl<'a> Testbed<'a> {
             Command::Prepare { .. } => format!("prepare {vm} --yes"),
             Command::Undo => format!("prepare {vm} --undo"),
             Command::MakeRoom => format!("make-room {vm}"),
-            Command::Rightsize(_) | Command::UndoRightsize => unreachable!("see `playable`"),
+            Command::Rightsize(_) | Command::UndoRightsize | Command::Automatic => {
+                unreachable!("see `playable`")
+            }
         })
     }
 

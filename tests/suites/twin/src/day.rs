@@ -14,6 +14,8 @@ pub const QEMU: i64 = 150;
 pub const LARGE: &str = "autoscale-large";
 /// The same with `policy: threshold`.
 pub const LARGE_BY_THRESHOLD: &str = "autoscale-threshold";
+/// The same as [`LARGE`] with `prepare: true` and `cpu.shrink: always`.
+pub const PREPARING: &str = "autoscale-preparing";
 /// The tag of the profile with `shrink: always`. Without that setting, the agent never reduces a container.
 pub const SHRINKING: &str = "autoscale-shrinking";
 /// The tags of the profiles with `mode: recommend`, and with both methods off.
@@ -92,6 +94,8 @@ pub struct Guest {
     /// Whether the admin has given the VM `deflate-on-oom`.
     pub deflates_on_oom: bool,
     pub has_ha: bool,
+    #[serde(default)]
+    pub quirk: Option<Quirk>,
     /// The memory of the programs that always run.
     pub base: i64,
     /// The size of the files that the guest reads into its cache.
@@ -107,6 +111,15 @@ pub enum System {
     Container {
         has_huge_pages: bool,
     },
+}
+
+/// A way in which a Linux VM differs from the usual one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Quirk {
+    NoBalloonDriver,
+    /// The kernel writes to all memory before a driver loads, as with `init_on_free=1`.
+    ClearsMemory,
+    LeavesVcpusOffline,
 }
 
 /// The place of a guest at midnight.
@@ -188,6 +201,15 @@ pub enum What {
         vm: u32,
         edit: Edit,
     },
+    /// The admin saves the file of a VM with a backup.
+    Save {
+        vm: u32,
+    },
+    /// The admin replaces `vm` by the last backup of `from`, and starts it. Under another VMID, that is a clone.
+    Restore {
+        vm: u32,
+        from: u32,
+    },
     /// A command of vm-autoscale. The day without the agent leaves it out.
     Command {
         vm: u32,
@@ -220,6 +242,9 @@ pub enum Edit {
     /// A playbook sets `cores` to the number in its inventory.
     PutCoresBack,
     Memory(i64),
+    /// The admin gives a VM another `memory`, and lowers a `balloon` with which Proxmox VE would refuse that.
+    Resize(i64),
+    Cores(u32),
     OptOut(OptOut),
 }
 
@@ -263,6 +288,8 @@ pub enum Command {
     /// `rightsize` gives the guest this memory.
     Rightsize(i64),
     UndoRightsize,
+    /// The preparation or the correction that the agent makes by itself. No day has it as an event.
+    Automatic,
 }
 
 impl Day {
@@ -270,9 +297,10 @@ impl Day {
     pub fn guests_that_run(&self) -> impl Iterator<Item = &Guest> {
         self.guests.iter().filter(|guest| {
             let starts = |event: &Event| match event.what {
-                What::Start { vm } | What::Failover { vm } | What::MigrateIn { vm, .. } => {
-                    vm == guest.id
-                }
+                What::Start { vm }
+                | What::Failover { vm }
+                | What::MigrateIn { vm, .. }
+                | What::Restore { vm, .. } => vm == guest.id,
                 _ => false,
             };
             guest.begins == Begins::Running || self.events.iter().any(starts)
@@ -285,6 +313,10 @@ impl Day {
             What::Command {
                 vm,
                 command: Command::Rightsize(mib),
+            }
+            | What::Edit {
+                vm,
+                edit: Edit::Resize(mib),
             } if vm == guest.id => Some(mib),
             _ => None,
         });
@@ -305,7 +337,7 @@ impl Guest {
 
     /// Whether the guest's profile allows twice its configured size.
     pub fn may_grow(&self) -> bool {
-        matches!(self.tag, Some(LARGE | LARGE_BY_THRESHOLD))
+        matches!(self.tag, Some(LARGE | LARGE_BY_THRESHOLD | PREPARING))
     }
 
     pub fn is_container(&self) -> bool {
@@ -371,7 +403,8 @@ impl Edit {
         match self {
             Self::DeleteShares => ("shares", None),
             Self::PutCoresBack => ("cores", Some(guest.cores.to_string())),
-            Self::Memory(mib) => ("memory", Some(mib.to_string())),
+            Self::Memory(mib) | Self::Resize(mib) => ("memory", Some(mib.to_string())),
+            Self::Cores(cores) => ("cores", Some(cores.to_string())),
             Self::OptOut(way) => ("tags", way.tags().map(str::to_owned)),
         }
     }
@@ -391,6 +424,8 @@ impl What {
             | Self::MigrateIn { vm, .. }
             | Self::MigrateOut { vm }
             | Self::Edit { vm, .. }
+            | Self::Save { vm }
+            | Self::Restore { vm, .. }
             | Self::Command { vm, .. }
             | Self::Trouble {
                 trouble: Trouble::Backup { vm },
@@ -447,11 +482,12 @@ impl fmt::Display for Day {
                 base,
                 files,
                 begins,
+                quirk,
                 ..
             } = guest;
             writeln!(
                 f,
-                "  guest {id}: {config}needs {base}, files {files}, {begins:?}"
+                "  guest {id}: {config}needs {base}, files {files}, {begins:?}, quirk {quirk:?}"
             )?;
         }
         writeln!(

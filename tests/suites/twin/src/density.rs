@@ -53,6 +53,7 @@ fn day(seed: u64, count: u32) -> Day {
             onlines_dimms: true,
             deflates_on_oom: false,
             has_ha: true,
+            quirk: None,
             base: peak / 3,
             files: VM * 2,
             begins: if arrives {

@@ -122,6 +122,7 @@ fn guest(rng: &mut Rng, id: u32, is_elsewhere: bool, at: u32) -> (Guest, Option<
         onlines_dimms: true,
         deflates_on_oom: false,
         has_ha: true,
+        quirk: None,
         base,
         files: rng.choice([memory / 2, memory * 2, memory * 2]).unwrap(),
         begins: match is_elsewhere {

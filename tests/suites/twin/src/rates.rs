@@ -54,6 +54,7 @@ impl Trial {
             onlines_dimms: false,
             deflates_on_oom: false,
             has_ha: false,
+            quirk: None,
             base: 0,
             files: self.memory * 2,
             begins: Begins::Running,

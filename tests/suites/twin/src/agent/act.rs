@@ -349,6 +349,22 @@ impl Executor {
             Phase::Settles => {
                 let reached = position(world, change)
                     .ok_or(Outcome::Unknown("not running".to_owned().into()))?;
+                let qemu = world
+                    .vm(id)
+                    .qemu
+                    .as_ref()
+                    .filter(|_| change.method == Method::Vcpus && change.grows());
+                if let Some(qemu) = qemu.filter(|qemu| qemu.online < qemu.vcpus) {
+                    let (plugged, running) = (qemu.vcpus, qemu.online);
+                    return if now < task.until {
+                        Ok(())
+                    } else {
+                        Err(Outcome::Partial(OutcomeCause::VcpusOffline {
+                            plugged,
+                            running,
+                        }))
+                    };
+                }
                 let lacks =
                     (change.to.value() - reached.value()) * if change.grows() { 1.0 } else { -1.0 };
                 return match (

@@ -2,12 +2,13 @@
 
 use vm_autoscale_cluster::restore::SetCommand;
 use vm_autoscale_cluster::{
-    Aftermath, Conflict, GuestState, Occasion, OwnedConfig, VmFacts, adopt_requested_values,
-    is_only_record,
+    Aftermath, Conflict, GuestState, Occasion, OwnedConfig, SharedFiles, VmFacts,
+    adopt_requested_values, is_only_record,
 };
 use vm_autoscale_model::{MemoryAccount, Mib, Setting, Settings, SizeOption};
 use vm_autoscale_plans::{
-    CommandReadings, GuestCommand, HeldMemory, Inputs, Needed, Refusal, Step, StepResult,
+    Assessment, CommandReadings, GuestCommand, HeldMemory, Inputs, Needed, Plan, PrepareOrder,
+    Refusal, Step, StepResult,
 };
 use vm_autoscale_pve::{Datacenter, StartNode, StartNodes};
 
@@ -51,6 +52,24 @@ pub(super) fn warns_of_edited_ceiling(world: &World<'_>, vm: &Vm<'_>) -> bool {
     conflicts.iter().any(|conflict| {
         matches!(conflict, Conflict::HeldBack { option, .. } if *option == SizeOption::Balloon)
     })
+}
+
+/// The assessment by which the daemon finds out whether it has to prepare or correct a VM.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Assess {
+    pub(super) is_due: bool,
+}
+
+impl GuestCommand for Assess {
+    fn plan(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
+        self.is_due = Assessment::new(inputs, PrepareOrder::for_limits(inputs.guest.vm))?
+            .due()
+            .is_some();
+        Ok(Plan {
+            is_last: true,
+            ..Plan::default()
+        })
+    }
 }
 
 /// One command about the guest `id`.

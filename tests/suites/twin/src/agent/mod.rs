@@ -14,8 +14,9 @@ use vm_autoscale_cluster::{AgentReport, AppliedChange, Member, Resize, Round};
 use vm_autoscale_decide::{Learned, plan};
 use vm_autoscale_model::ticks::{Runner, Schedule};
 use vm_autoscale_model::{
-    Actor, Amount, Candidate, ChangeResult, ClusterFindings, CpuMethod, Hold, MemoryAccount,
-    MemoryMethod, Mib, Mode, Pause, Percentage, PolicyKind, Resource, Settings, Shrink, VmSettings,
+    Actor, Amount, Candidate, ChangeResult, ClusterFindings, CpuMethod, Hold, LastBoot,
+    MemoryAccount, MemoryMethod, Mib, Mode, Pause, Percentage, PolicyKind, Resource, Settings,
+    Shrink, VmId, VmSettings,
 };
 use vm_autoscale_observe::Readings;
 use vm_autoscale_plans::{
@@ -28,7 +29,7 @@ use crate::day::{Command, Trouble};
 use crate::judge::Judge;
 use crate::world::{Vm, World, moment, node, vm_id};
 use act::Executor;
-use commands::CommandRun;
+use commands::{Assess, CommandRun};
 use observe::Observer;
 
 const CPUS: u32 = 64;
@@ -77,6 +78,8 @@ struct Process {
     next_starts: BTreeMap<u32, (String, bool)>,
     /// The file of each guest at the last check for warnings, and whether the agent warns that its ceiling was edited.
     warnings: BTreeMap<u32, (String, bool)>,
+    /// The file of each VM that can have a ceiling at its last assessment, and the boots that were known then.
+    assessed: BTreeMap<u32, (String, BTreeMap<VmId, LastBoot>)>,
     /// The number of rounds, and the findings of the last one.
     rounds: (u32, ClusterFindings),
 }
@@ -123,6 +126,7 @@ impl Process {
                 };
                 return run.run(Prepare::new(order, false)).map(drop);
             }
+            Command::Automatic => return run.run(Prepare::automatic(vm)).map(drop),
             Command::Rightsize(size) => Some(size),
             Command::UndoRightsize => None,
         };
@@ -135,6 +139,50 @@ impl Process {
         }
         world.record_rightsize(id, size);
         Ok(())
+    }
+
+    /// The VMs that the agent has to prepare or to correct, among those whose file or whose neighbours' boots have changed.
+    fn due_preparations(&mut self, world: &mut World<'_>, settings: &Settings) -> Vec<u32> {
+        let Some((_, account @ Ok(known))) = &self.account else {
+            return Vec::new();
+        };
+        let mut due = Vec::new();
+        for guest in world
+            .day
+            .guests
+            .iter()
+            .filter(|guest| guest.may_grow() && !guest.is_container())
+        {
+            let (id, vm) = (guest.id, world.vm(guest.id));
+            let is_assessed = self
+                .assessed
+                .get(&id)
+                .is_some_and(|(text, boots)| *text == vm.text && *boots == known.boots);
+            let is_busy =
+                self.executor.is_changing(vm_id(id)) || self.executor.is_reserved(vm_id(id));
+            let is_hindered = world.obstacle(id).is_some()
+                || world.has(Trouble::Pause)
+                || world.has(Trouble::FailingQm);
+            if is_assessed || is_busy || is_hindered || !vm.is_managed() {
+                continue;
+            }
+            self.assessed
+                .insert(id, (vm.text.clone(), known.boots.clone()));
+            let mut run = CommandRun {
+                world,
+                id,
+                executor: &mut self.executor,
+                settings,
+                held: &mut self.held,
+                account: Some(account),
+            };
+            due.extend(
+                run.run(Assess::default())
+                    .is_ok_and(|assessed| assessed.is_due)
+                    .then_some(id),
+            );
+        }
+        due
     }
 
     /// Looks for conflicts in the files that have changed, whether their guests are managed or not.
@@ -214,7 +262,15 @@ impl Agent {
         settings
             .profiles
             .insert(by_threshold.profile.clone(), by_threshold);
-        settings.profiles.insert(large.profile.clone(), large);
+        let mut preparing = VmSettings {
+            profile: "preparing".to_owned(),
+            prepare: true,
+            ..large.clone()
+        };
+        preparing.cpu.rule.shrink = Shrink::Always;
+        settings
+            .profiles
+            .extend([large, preparing].map(|own| (own.profile.clone(), own)));
         let mut shrinking = settings.profiles["default"].clone();
         (shrinking.profile, shrinking.shrink) = ("shrinking".to_owned(), Shrink::Always);
         settings
@@ -288,6 +344,7 @@ impl Agent {
             retries: BTreeMap::new(),
             next_starts: BTreeMap::new(),
             warnings: BTreeMap::new(),
+            assessed: BTreeMap::new(),
             rounds: Default::default(),
         });
         let mut ended = process.executor.advance(world);
@@ -369,6 +426,11 @@ impl Agent {
         process.observer.watch_closely(&plan.reclaimed, world);
         process.check_next_starts(world);
         process.check_conflicts(world);
+        for id in process.due_preparations(world, &self.settings) {
+            if !self.waits_with(id, Command::Automatic) {
+                self.order(id, Command::Automatic);
+            }
+        }
         self.last_tick = (now, world.available());
         self.ticks += 1;
     }

@@ -229,6 +229,9 @@ fn add_other(host: &mut HostView, unselected: &mut Unselected, vm: &Vm<'_>, qemu
     }
     if arrives || phase(vm, qemu, now) == RunPhase::Starting {
         demand.starting = demand.starting + untouched;
+        demand
+            .arrived
+            .extend((qemu.is_resumed && !arrives).then_some(vm_id(vm.guest.id)));
     }
     if !arrives && config.auto_ballooning().can_lower() {
         let sum = demand.auto_ballooned.get_or_insert_default();
@@ -305,7 +308,8 @@ impl Watch {
             qemu.is_resumed,
         );
 
-        view.cpu.usage = cpu_usage(vm, qemu.vcpus.into(), now, since);
+        view.cpu.usage = cpu_usage(vm, qemu.online.into(), now, since);
+        view.cpu.idle = qemu.vcpus - qemu.online;
         view.cpu.vcpus = Reading::known(qemu.vcpus, at, Source::Proc);
         view.cpu.limit = Reading::known(None, at, Source::Cgroup);
 
@@ -356,6 +360,7 @@ fn stopped(vm: &Vm<'_>) -> VmView {
     view.configured_options = config.configured_options();
     view.cpu.ceiling = config.useful_vcpus().min(config.next().max_vcpus());
     view.cpu.configured = config.plugged_vcpus();
+    view.cpu.is_known_to_online = false;
     view.memory.configured = config.memory;
     view.container = config.container.as_ref().map(|_| Default::default());
     view.memory.balloon.is_filled_at_boot = config.is_windows();

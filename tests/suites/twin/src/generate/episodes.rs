@@ -106,9 +106,9 @@ impl Draw {
         }
     }
 
-    fn rise(&mut self, at: u32, guest: &Guest) {
+    pub(super) fn rise(&mut self, at: u32, guest: &Guest) {
         let vm = guest.id;
-        let percent = match guest.tag == Some(LARGE) && self.chance(60) {
+        let percent = match guest.may_grow() && self.chance(60) {
             true => self.rng.i64(120..=175),
             false => self.rng.i64(45..=95),
         };

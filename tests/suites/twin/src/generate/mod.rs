@@ -1,5 +1,6 @@
 //! Draws a day from a seed: the guests, the `episodes` of the day, the memory of the node, and the `jobs` of the guests.
 
+mod administration;
 mod episodes;
 mod jobs;
 mod small;
@@ -13,6 +14,7 @@ use crate::day::{
     OptOut, QEMU, SHRINKING, System, Trouble, What,
 };
 
+pub use administration::administered_day;
 pub use small::small_day;
 
 /// The fastest slow rise, in MiB a second. A reduced VM with 512 MiB available survives it for ten seconds.
@@ -266,6 +268,7 @@ impl Draw {
                 onlines_dimms: self.chance(60),
                 deflates_on_oom: false,
                 has_ha: self.chance(60),
+                quirk: None,
                 base,
                 files: self.pick(&[512, memory / 2, memory * 2, memory * 2, memory * 2]),
                 begins,
@@ -290,6 +293,7 @@ impl Draw {
                 onlines_dimms: false,
                 deflates_on_oom: false,
                 has_ha: self.chance(30),
+                quirk: None,
                 base: self.rng.i64(16..=memory / 3),
                 files: self.pick(&[64, memory / 2, memory * 2]),
                 begins: Begins::Running,

@@ -25,6 +25,10 @@ pub enum Kind {
     OptedOutStaysReduced,
     /// The admin has set `memory` of a prepared VM that has opted out, and no warning says that this is only its ceiling.
     EditWithoutWarning,
+    /// With `prepare: true`, the next start would give a VM less memory than the admin has set, although the agent could correct that.
+    EditNotFollowed,
+    /// A guest that leaves new vCPUs offline runs on fewer than it was created with, beyond the one that the agent's test may cost.
+    VcpusLost,
     FileNotRestored,
     GuestNotRestored,
     /// The admin has set a size that the agent had written that day. That looks like a tool which puts a saved value back, so the
@@ -89,7 +93,7 @@ pub enum GuestCause {
     NodeShutdown,
     AgentStopped,
     Paused,
-    /// The guest migrates away, so its balloon must not move.
+    /// The guest migrates away.
     Migration,
     /// The guest needs more than the smaller size that waits for its power cycle.
     PendingSmallerMemory,
@@ -130,6 +134,8 @@ impl Kind {
             | Self::ReleaseNeverEnds
             | Self::OptedOutStaysReduced
             | Self::EditWithoutWarning
+            | Self::EditNotFollowed
+            | Self::VcpusLost
             | Self::FileNotRestored
             | Self::GuestNotRestored
             | Self::KeepsDeflatedMemory

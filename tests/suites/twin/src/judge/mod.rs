@@ -8,7 +8,9 @@
 //! 6. After `release` and `prepare --undo`, every file and every running guest is as the admin configured it.
 //! 7. While the agent runs and the node has the memory, no guest that has opted out stays reduced, and an edit of its ceiling
 //!    gets a warning.
+//! 8. With `prepare: true`, an edit of the size becomes the size. No guest loses more than one vCPU that it cannot get back.
 
+mod administered;
 mod cause;
 mod excess;
 mod kind;
@@ -157,6 +159,8 @@ pub(crate) struct Judge {
     owed_since: BTreeMap<u32, u32>,
     /// The second from which the admin is owed a warning about each guest.
     unwarned_since: BTreeMap<u32, u32>,
+    /// The second from which the next start of each VM has lacked an edited size.
+    short_since: BTreeMap<u32, u32>,
     excess: excess::Excess,
 }
 
@@ -199,6 +203,7 @@ impl Judge {
         }
 
         self.check_opted_out(world);
+        self.check_administered(world);
         for (id, harm) in std::mem::take(&mut world.harms) {
             let vm = world.vm(id);
             match harm {

@@ -6,7 +6,7 @@ use crate::generate::RESERVE;
 use crate::world::{Place, Vm, World};
 
 /// The seconds in which the memory must be back: the longest time between two ticks of the twin's agent, and that of a large balloon.
-const RETURNS_WITHIN: u32 = 300;
+pub(super) const RETURNS_WITHIN: u32 = 300;
 /// A step of a balloon.
 const STEP: i64 = 64;
 

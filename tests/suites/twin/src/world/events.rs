@@ -1,8 +1,9 @@
 //! Carries out the events of the day. An event that does not fit the state of its guest has no effect.
 
 use super::programs::Programs;
-use super::{Container, Place, Qemu, World};
+use super::{Container, Place, Qemu, World, with_pending_applied};
 use crate::day::{Edit, Event, Trouble, What};
+use vm_autoscale_pve::config_file::ConfigLines;
 
 /// The seconds of a reboot of the node, and between the starts of two guests after it (Nodes.pm: startall).
 const REBOOT: u32 = 90;
@@ -73,6 +74,15 @@ impl World<'_> {
             } if !is_up => {}
             What::Trouble { trouble, .. } => self.troubles.push((trouble, event.end())),
             What::Edit { vm, edit } => self.edit(vm, edit),
+            What::Save { vm } if self.vm(vm).is_here() => {
+                let vm = self.vm_mut(vm);
+                vm.saved = Some((with_pending_applied(&vm.text), vm.configured.clone()));
+            }
+            What::Restore { vm, from }
+                if can_arrive(vm) || is_up && self.obstacle(vm).is_none() =>
+            {
+                self.restore(vm, from)
+            }
             What::Start { .. }
             | What::PowerCycle { .. }
             | What::NodeReset
@@ -80,6 +90,8 @@ impl World<'_> {
             | What::Failover { .. }
             | What::MigrateIn { .. }
             | What::MigrateOut { .. }
+            | What::Save { .. }
+            | What::Restore { .. }
             | What::Command { .. } => {}
         }
     }
@@ -134,14 +146,42 @@ impl World<'_> {
         self.troubles.push((Trouble::AgentDown, self.up_at));
     }
 
+    fn restore(&mut self, id: u32, from: u32) {
+        let Some((text, mut configured)) = self.vm(from).saved.clone() else {
+            return;
+        };
+        self.stop(id);
+        self.move_file(id, Place::Here);
+        let (mut lines, name) = (ConfigLines::new(&text), format!("vm{id}"));
+        lines.set_now("lock", None);
+        lines.set_now("name", Some(&name));
+        configured.set_now("name", Some(&name));
+        self.write_config(id, &lines.text());
+        let (now, largest) = (self.now, self.vm(from).largest_edit);
+        let vm = self.vm_mut(id);
+        (vm.configured, vm.starts_at) = (configured, Some(now + 1));
+        vm.largest_edit = vm.largest_edit.max(largest);
+    }
+
     fn edit(&mut self, id: u32, edit: Edit) {
         let (option, value) = edit.option(self.vm(id).guest);
         let was_managed = self.vm(id).is_managed();
         let (ceiling, configured) = (self.vm(id).config.next().memory, self.vm(id).next_size());
-        if self.qm_set(id, &[(option, value.clone())]).is_ok() {
+        let balloon = self.vm(id).config.next().balloon;
+        let mut settings = vec![(option, value.clone())];
+        if matches!(edit, Edit::Resize(size) if balloon.is_some_and(|balloon| balloon.0 as i64 > size))
+        {
+            settings.push(("balloon", value));
+        }
+        if self.qm_set(id, &settings).is_ok() {
             let vm = self.vm_mut(id);
+            if let Edit::Resize(size) = edit {
+                vm.largest_edit = vm.largest_edit.max(size);
+            }
             vm.has_opted_out |= was_managed && !vm.is_managed();
-            vm.configured.set_now(option, value.as_deref());
+            for (option, value) in &settings {
+                vm.configured.set_now(option, value.as_deref());
+            }
             vm.lost_shares_unmanaged |= edit == Edit::DeleteShares && !vm.is_managed();
             if let Edit::Memory(size) = edit {
                 vm.before_edit_to_agents_size = vm

@@ -92,6 +92,8 @@ pub(crate) struct Vm<'a> {
     pub(crate) configured: ConfigLines,
     /// The configured size that applies to the running guest. A later one can wait for a power cycle.
     pub(crate) configured_size: i64,
+    /// The largest size that the admin has given the VM by hand.
+    largest_edit: i64,
     /// The configured size to which the undo of `rightsize` must lead.
     before_rightsize: Option<i64>,
     /// Whether a tool has deleted `shares` while the VM had not opted in.
@@ -105,6 +107,8 @@ pub(crate) struct Vm<'a> {
     pub(crate) preparation: Preparation,
     /// The size of the running VM before an undo of `rightsize` for which the node lacked the memory.
     pub(crate) before_pending_undo: Option<i64>,
+    /// The file and the configured one at the last [`What::Save`].
+    saved: Option<(String, ConfigLines)>,
     pub(crate) qemu: Option<Qemu>,
     pub(crate) container: Option<Container>,
     /// The second from which the guest starts, as soon as it can.
@@ -230,6 +234,15 @@ impl Vm<'_> {
         let memory = self.configured.at_next_start("memory");
         memory.unwrap().parse().unwrap()
     }
+
+    /// The configured cores at the next start.
+    pub(crate) fn next_cores(&self) -> u32 {
+        self.configured
+            .at_next_start("cores")
+            .unwrap()
+            .parse()
+            .unwrap()
+    }
 }
 
 impl<'a> World<'a> {
@@ -245,13 +258,21 @@ impl<'a> World<'a> {
             config: VmConfig::default(),
             configured: ConfigLines::new(&guest.config()),
             configured_size: guest.memory,
+            largest_edit: guest.memory,
             before_rightsize: None,
             lost_shares_unmanaged: false,
-            has_opted_out: false,
+            has_opted_out: guest.tag.is_none()
+                && matches!(
+                    guest.begins,
+                    Begins::Elsewhere {
+                        reduced_to: Some(_)
+                    }
+                ),
             agents_sizes: Vec::new(),
             before_edit_to_agents_size: None,
             preparation: Preparation::default(),
             before_pending_undo: None,
+            saved: None,
             qemu: None,
             container: None,
             starts_at: None,
@@ -390,7 +411,7 @@ impl<'a> World<'a> {
             } if id == vm.guest.id => Some(mib),
             _ => None,
         });
-        sizes.fold(vm.guest.memory, i64::max)
+        sizes.fold(vm.largest_edit, i64::max)
     }
 
     /// Makes the file as the admin configured it follow a `rightsize` that was carried out: to `size`, or back without one.

@@ -21,7 +21,9 @@ impl Preparation {
     pub(crate) fn record_command(&mut self, command: Command, before: &VmConfig, after: &VmConfig) {
         let (before, after) = (before.next(), after.next());
         let is_prepared = match command {
-            Command::Prepare { .. } => after.memory > before.memory || self.is_active(),
+            Command::Prepare { .. } | Command::Automatic => {
+                after.memory > before.memory || self.is_active()
+            }
             Command::Rightsize(_) | Command::UndoRightsize => self.is_active(),
             Command::Undo => {
                 self.is_undone = true;

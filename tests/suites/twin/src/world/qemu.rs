@@ -4,7 +4,7 @@ use vm_autoscale_pve::{Hotplug, VmConfig};
 
 use super::Load;
 use super::programs::{Programs, Victim};
-use crate::day::{Guest, QEMU};
+use crate::day::{Guest, QEMU, Quirk};
 
 /// The memory of a QEMU that has never executed its guest, as recorded.
 const PRELAUNCH: i64 = 40;
@@ -47,6 +47,8 @@ pub(crate) struct Qemu {
     /// The memory with all DIMMs.
     pub(crate) memory: i64,
     pub(crate) vcpus: u32,
+    /// The vCPUs that the guest uses.
+    pub(crate) online: u32,
     pub(crate) has_dimms: bool,
     pub(crate) deflates_on_oom: bool,
     /// The size that QEMU asks of the balloon.
@@ -86,6 +88,7 @@ impl Qemu {
             is_prelaunch: false,
             memory,
             vcpus: config.plugged_vcpus(),
+            online: 0,
             has_dimms: config.hotplug.contains(&Hotplug::Memory),
             deflates_on_oom: config.deflate_on_oom == Some(true) && !guest.is_windows(),
             target: config.balloon.map_or(memory, |size| size.0 as i64),
@@ -120,7 +123,13 @@ impl Qemu {
     /// Begins a boot. The guest has all memory until its balloon driver loads.
     pub(crate) fn reset(&mut self, guest: &Guest, now: u32) {
         self.booted = now;
-        self.driver_at = now + if guest.is_windows() { 30 } else { 8 };
+        self.driver_at = now
+            + match guest.quirk {
+                _ if guest.is_windows() => 30,
+                Some(Quirk::ClearsMemory) => 8 + (self.memory / ZEROES) as u32,
+                _ => 8,
+            };
+        self.online = self.vcpus;
         (self.actual, self.rests, self.programs) = (self.memory, false, Programs::default());
         (self.measured, self.statistics) = (None, None);
         (self.cache, self.reclaimed, self.kills) = (0, 0, 0);
@@ -141,6 +150,18 @@ impl Qemu {
 
     pub(crate) fn set_balloon(&mut self, target: i64) {
         (self.target, self.rests) = (target.min(self.memory), false);
+    }
+
+    pub(crate) fn set_vcpus(&mut self, guest: &Guest, vcpus: u32) {
+        let ignores = guest.quirk == Some(Quirk::LeavesVcpusOffline);
+        (self.vcpus, self.online) = (
+            vcpus,
+            if ignores {
+                self.online.min(vcpus)
+            } else {
+                vcpus
+            },
+        );
     }
 
     /// Lets khugepaged work for a second. Returns whether it has found anything to refill.
@@ -189,7 +210,7 @@ impl Qemu {
         if now < self.driver_at {
             // The pages of an earlier boot stay on the node until the driver reports them as free.
             self.used = kernel;
-            self.resident = match guest.is_windows() {
+            self.resident = match guest.is_windows() || guest.quirk == Some(Quirk::ClearsMemory) {
                 true => (self.resident + ZEROES).min(QEMU + self.usable(guest)),
                 false => self.resident.max(QEMU + kernel),
             };
@@ -197,7 +218,8 @@ impl Qemu {
         }
         let had = self.actual;
         let most = (self.actual + load.balloon.returns).min(self.memory);
-        if !self.rests && self.actual != self.target {
+        let has_driver = guest.quirk != Some(Quirk::NoBalloonDriver);
+        if has_driver && !self.rests && self.actual != self.target {
             self.actual = self
                 .target
                 .max(self.actual - self.takes(guest, load))
@@ -232,6 +254,8 @@ impl Qemu {
         let own = QEMU
             + if guest.is_windows() {
                 usable
+            } else if !has_driver {
+                (self.resident - QEMU).max(self.used + self.cache)
             } else {
                 usable.min(self.used + self.cache)
             };
@@ -243,7 +267,7 @@ impl Qemu {
             self.discarded -= touched * STAYS_IN_HUGE_PAGES / 100;
         }
         self.resident = own + self.refilled;
-        if (now + guest.id).is_multiple_of(self.polls_every) {
+        if has_driver && (now + guest.id).is_multiple_of(self.polls_every) {
             self.statistics = self.measured;
         }
         let boot_memory = if self.has_dimms {

@@ -70,7 +70,7 @@ impl World<'_> {
                 }
                 (Some(qemu), "vcpus") if config.hotplug.contains(&Hotplug::Cpu) => {
                     let vcpus = number(option).map_or(config.max_vcpus(), |it| it as u32);
-                    qemu.vcpus = vcpus.min(config.max_vcpus());
+                    qemu.set_vcpus(vm.guest, vcpus.min(config.max_vcpus()));
                     vcpus == qemu.vcpus
                 }
                 (Some(qemu), "memory") if qemu.has_dimms => {
