@@ -96,7 +96,8 @@ profiles:
 
     # always       the guest goes below its configured size whenever it needs less
     # when_needed  only while the node is low on memory; the guest then gets its size back
-    # auto         always for a guest with prices, a budget, a "min" or another policy than adaptive; else when_needed
+    # auto         always for a guest with prices, a budget, a "min" below its configured size or another policy than
+    #              adaptive; else when_needed
     shrink: auto
 
     # The time before the first shrink of a newly managed VM, 0s to 31 days. The VM can grow at once. A restart of the
@@ -110,11 +111,11 @@ profiles:
 
     # Whether the agent sets the options that a VM needs to reach its limits, as "vm-autoscale manage --prepare" does. They take
     # effect with the next power cycle ("qm reboot"). The agent does this once for each range, and only with "mode: auto".
-    # In a container, "cores" then follows cpu.max.
+    # An edit of "cores" or "memory" in Proxmox VE then sets the configured size. In a container, "cores" then follows cpu.max.
     prepare: false
 
     # The use of the QEMU guest agent in a Linux VM with "agent: 1". It starts no program in the guest.
-    # auto    bring plugged vCPUs online in a VM that was prepared with version 0.5.0 or later, and nothing else
+    # auto    bring vCPUs online that the agent has unplugged, and all new ones in a VM that was prepared with version 0.5.0 or later
     # off     none
     # read    read /proc/meminfo of a VM without balloon statistics every 70 seconds, for the report and the history. A VM
     #         that is not managed has the value of its own section or of the profile default
