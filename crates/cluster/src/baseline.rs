@@ -253,6 +253,19 @@ impl Baseline {
         }
     }
 
+    /// Takes back the sizes that an admin has raised since the time of `copy`, a baseline from the notes of the same VM. Users with few
+    /// permissions can write notes, so they raise no size.
+    pub(super) fn lower_to(&mut self, copy: &Self) {
+        for (option, _) in copy.agent_values() {
+            let then = copy.own.get(option);
+            let is_size = option == SizeOption::Vcpus
+                || option == SizeOption::Balloon && copy.own.shares == Some(0);
+            if is_size && SizeOption::rank(then) < SizeOption::rank(self.own.get(option)) {
+                self.own.set(option, then);
+            }
+        }
+    }
+
     fn extend_reach(&mut self, option: SizeOption, value: SizeValue) {
         let (least, most) = self.reach.entry(option).or_insert((value, value));
         if SizeOption::rank(value) < SizeOption::rank(*least) {

@@ -8,7 +8,7 @@
 use std::cell::OnceCell;
 
 use vm_autoscale_host::clock;
-use vm_autoscale_model::{ConfiguredOptions, Moment, NodeName, SizeOption, VmId};
+use vm_autoscale_model::{ConfiguredOptions, Moment, NodeName, Resource, SizeOption, VmId};
 use vm_autoscale_pve::{VmConfig, read_notes};
 
 use super::authorization::{Denied, unlocked_config_with_text};
@@ -101,9 +101,15 @@ impl Sources {
         found.all(|other| other.own == best.own).then_some(best)
     }
 
-    /// Whether a possible source of `vm` has the configured options `own`, and an agent can have given that source the
-    /// sizes in `config`.
-    pub(super) fn confirm(&self, vm: VmId, config: &VmConfig, own: &ConfiguredOptions) -> bool {
+    /// Whether a possible source of `vm` has the configured options `own` for `resource`, and an agent can have given that source the
+    /// size in `config`. The other resource of a copy can have been resized.
+    pub(super) fn confirm(
+        &self,
+        vm: VmId,
+        config: &VmConfig,
+        own: &ConfiguredOptions,
+        resource: Resource,
+    ) -> bool {
         let is = config.configured_options();
         self.0.iter().any(|source| {
             let theirs = &source.baseline.own;
@@ -113,11 +119,20 @@ impl Sources {
                     || own.get(option) == theirs.get(option)
                         && source.baseline.may_have_set(option, is.get(option))
             };
+            // Without `vcpus` or `balloon`, the size is the whole VM, and that of a resized copy says nothing about its source.
+            let is_comparable = match resource {
+                Resource::Cpu => own.vcpus.is_some() || theirs.max_vcpus == is.max_vcpus,
+                Resource::Memory => {
+                    theirs.memory == own.memory || own.shares == Some(0) && theirs.shares == Some(0)
+                }
+            };
             source.vm != vm
                 && config.created == Some(source.created)
-                && theirs.max_vcpus == is.max_vcpus
-                && theirs.memory == own.memory
-                && SizeOption::ALL.into_iter().all(is_explained)
+                && is_comparable
+                && SizeOption::ALL
+                    .into_iter()
+                    .filter(|option| option.method().resource() == resource)
+                    .all(is_explained)
         })
     }
 
@@ -391,13 +406,21 @@ mod tests {
             let copy = VmConfig::parse(&recorded!("clone").replace(edit.0, edit.1));
             let own =
                 VmConfig::parse(&format!("cores: 8\nmemory: 8192\n{own}")).configured_options();
-            sources.confirm("200".parse().unwrap(), &copy, &own)
+            Resource::ALL
+                .into_iter()
+                .all(|resource| sources.confirm("200".parse().unwrap(), &copy, &own, resource))
         };
         let own = "vcpus: 2\nballoon: 1024\n";
         assert!(confirms(("", ""), own));
         assert!(!confirms(("", ""), "vcpus: 8\nballoon: 1024\n"));
         assert!(!confirms(("ctime=1795499580", "ctime=1795499581"), own));
         assert!(!confirms(("balloon: 5120", "balloon: 4096"), own));
+
+        let resized = VmConfig::parse(&recorded!("clone").replace("cores: 8", "cores: 6"));
+        let own = VmConfig::parse("cores: 6\nmemory: 8192\nballoon: 1024\n").configured_options();
+        let confirmed = Resource::ALL
+            .map(|resource| sources.confirm("200".parse().unwrap(), &resized, &own, resource));
+        assert_eq!(confirmed, [false, true]);
     }
 
     #[test]
@@ -414,7 +437,12 @@ mod tests {
 
         files.remove(&config_path(&node, lost)).unwrap();
         let (sources, backup) = (Sources::read(&files).unwrap(), VmConfig::parse(backup));
-        assert!(sources.confirm("200".parse().unwrap(), &backup, &facts.baseline.own));
+        assert!(Resource::ALL.into_iter().all(|resource| sources.confirm(
+            "200".parse().unwrap(),
+            &backup,
+            &facts.baseline.own,
+            resource
+        )));
         assert_eq!(
             origin_among(&sources, recorded!("clone-with-description")),
             None

@@ -140,11 +140,22 @@ impl VmFacts {
     ) -> Result<Self, FilesError> {
         let mut facts = Self::new(node.clone(), config, notes, now);
         let noted = notes::baseline_in_notes(config, notes);
-        if noted != facts.baseline
-            && config.created.is_some()
-            && Sources::read(files)?.confirm(vm, config, &noted.own)
-        {
-            facts.baseline = noted;
+        if noted != facts.baseline && config.created.is_some() {
+            let (sources, mut own) = (Sources::read(files)?, facts.baseline.own);
+            for resource in Resource::ALL {
+                if sources.confirm(vm, config, &noted.own, resource) {
+                    for option in SizeOption::ALL
+                        .into_iter()
+                        .filter(|it| it.method().resource() == resource)
+                    {
+                        own.set(option, noted.own.get(option));
+                    }
+                }
+            }
+            if own != facts.baseline.own {
+                facts.baseline =
+                    Baseline::from_configured_options(own, &config.configured_options());
+            }
         }
         Ok(facts)
     }
@@ -245,7 +256,7 @@ impl VmFacts {
     }
 
     /// Whether the VM was restored from a backup or rolled back to a snapshot since the last comparison. If so, the
-    /// agent's values in the notes of the backup are added.
+    /// agent's values in the notes of the backup are added, and the configured sizes are those of that time again.
     pub(super) fn was_restored(&mut self, config: &VmConfig, text: &str) -> bool {
         let notes = read_notes(text).unwrap_or_default();
         let was_restored = match self.generation {
@@ -253,8 +264,9 @@ impl VmFacts {
             None => self.has_restored_sizes(config, text, &notes),
         };
         if was_restored {
-            self.baseline
-                .add_copied_values(&notes::baseline_in_notes(config, &notes));
+            let noted = notes::baseline_in_notes(config, &notes);
+            self.baseline.add_copied_values(&noted);
+            self.baseline.lower_to(&noted);
         }
         was_restored
     }

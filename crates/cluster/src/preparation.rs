@@ -63,7 +63,7 @@ pub(super) fn is_prepared(files: &impl SharedFiles, vm: VmId, edit: &Edit) -> bo
 }
 
 /// A guest's configuration, with its configured sizes.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct OwnedConfig {
     node: NodeName,
     /// The guest.

@@ -5,11 +5,12 @@
 //! ceiling.
 
 use super::record::Layers;
-use super::{OwnedConfig, Record, ResizePlan, Sizes, Values};
+use super::{Changes, OwnedConfig, Record, ResizePlan, Sizes, Values};
 use crate::files::{FilesError, SharedFiles};
+use crate::notes::baseline_in_notes;
 use vm_autoscale_model::{Amount, ConfiguredOptions, GuestKind, Resource, Setting, SizeOption};
 use vm_autoscale_pve::advice::resize as rules;
-use vm_autoscale_pve::{Hotplug, VmConfig};
+use vm_autoscale_pve::{Hotplug, VmConfig, read_notes};
 
 /// The number of earlier sizes that a rollback is compared with.
 const EARLIER: usize = 8;
@@ -26,6 +27,8 @@ pub struct SizeEdit {
     /// The values of the resource in that configuration.
     plain: Values,
     holder: SizeOption,
+    /// Whether a rollback or a restore has brought the size back, so that it applies to the running VM already.
+    is_rollback: bool,
 }
 
 /// One resource of a prepared VM at its next start. Sizes are in vCPUs or MiB.
@@ -47,13 +50,39 @@ struct Comparison<'a> {
 }
 
 /// The ceiling of `resource` in `config`, and the size at which the VM is held.
-fn ceiling_and_size(config: &VmConfig, resource: Resource) -> (u64, u64) {
+pub(super) fn ceiling_and_size(config: &VmConfig, resource: Resource) -> (u64, u64) {
     match resource {
         Resource::Cpu => (
             config.max_vcpus().into(),
             config.cores_given().ceil().into(),
         ),
         Resource::Memory => (config.memory.0, config.memory_given().0),
+    }
+}
+
+impl Changes {
+    /// The earlier sizes of `resource` with their ceilings, the newest first.
+    pub(super) fn earlier(&self, resource: Resource) -> impl Iterator<Item = (u64, u64)> + Clone {
+        let sizes = self.earlier_sizes.iter().rev();
+        sizes.map(move |(size, ceiling)| (size.get(resource), ceiling.get(resource)))
+    }
+
+    /// Whether `held` is what the preparation for `size` and `ceiling` has written to hold a VM at that size.
+    pub(super) fn holds_at(
+        &self,
+        resource: Resource,
+        held: u64,
+        (size, ceiling): (u64, u64),
+    ) -> bool {
+        match resource {
+            Resource::Cpu => held == size,
+            Resource::Memory => {
+                let most_overhead = ceiling / 16 + 256;
+                let written = self.options.get("balloon");
+                written.is_some_and(|option| option.was_pending(Some(&held.to_string())))
+                    && (size..size + most_overhead).contains(&held)
+            }
+        }
     }
 }
 
@@ -124,7 +153,8 @@ impl<'a> Comparison<'a> {
         // A repair lowers `vcpus` to fewer `cores`.
         let is_repaired = (self.record.written.get(self.holder.name()))
             .is_some_and(|it| Some(&it.to) == self.now.get(self.holder.name()));
-        if is_repaired || !self.is_holder_edited() {
+        // Proxmox VE accepts a `memory` below the agent's `balloon` only together with a new `balloon`.
+        if is_repaired || held == ceiling || !self.is_holder_edited() {
             return Some(self.with_size(ceiling));
         }
         let mut plain = self.now.clone();
@@ -136,19 +166,20 @@ impl<'a> Comparison<'a> {
         Some(plain)
     }
 
-    /// The present or an earlier size of the VM, if it has the values that the agent wrote for that size, or those of a snapshot with that
-    /// ceiling. A snapshot can have been taken while the VM was scaled.
+    /// The present or an earlier size of the VM, if it has the values that the agent wrote for that size, or those of a snapshot or a backup
+    /// with that ceiling. Either can have been made while the VM was scaled.
     fn size_after_rollback(&self) -> Option<u64> {
-        let numbers = |(size, ceiling): &(Sizes, Sizes)| {
-            (size.get(self.resource), ceiling.get(self.resource))
-        };
-        let earlier = self.record.changes.earlier_sizes.iter().rev().map(numbers);
         let mut known = std::iter::once((self.size, self.ceiling))
-            .chain(earlier)
+            .chain(self.record.changes.earlier(self.resource))
             .filter(|(_, ceiling)| *ceiling == self.has.0);
-        let exact = known
-            .clone()
-            .find(|(size, ceiling)| self.holds_at(*size, *ceiling));
+        let exact = known.clone().find(|(size, ceiling)| {
+            let mut held = std::iter::once(self.has.1).chain(self.sizes_in_backup());
+            held.any(|held| {
+                self.record
+                    .changes
+                    .holds_at(self.resource, held, (*size, *ceiling))
+            })
+        });
         let snapshots = || VmConfig::at_snapshots(&self.guest.text);
         let is_snapshot = |_: &(u64, u64)| {
             snapshots()
@@ -160,16 +191,17 @@ impl<'a> Comparison<'a> {
             .map(|(size, _)| size)
     }
 
-    /// Whether the VM is held as a preparation for `size` and `ceiling` holds it.
-    fn holds_at(&self, size: u64, ceiling: u64) -> bool {
-        match self.resource {
-            Resource::Cpu => self.has.1 == size,
-            Resource::Memory => {
-                let most_overhead = ceiling / 16 + 256;
-                self.guest.has_pending(self.record, "balloon")
-                    && (size..size + most_overhead).contains(&self.has.1)
-            }
+    /// The sizes at which a restored VM can have been held. The baseline is newer than a backup, but the notes come back with it.
+    fn sizes_in_backup(&self) -> Vec<u64> {
+        let (config, [top, ..]) = (&self.guest.config, rules::options(self.resource));
+        if config.is_pending(top) {
+            return Vec::new();
         }
+        let noted = baseline_in_notes(config, &read_notes(&self.guest.text).unwrap_or_default());
+        let mut sizes = vec![Sizes::of(&noted.own).get(self.resource)];
+        // Unlike a number of vCPUs, a `balloon` with an overhead does not come about by scaling.
+        sizes.extend((self.resource == Resource::Memory).then(|| config.memory_given().0));
+        sizes
     }
 
     /// Whether an admin has set another `vcpus` or `balloon`. A deleted one is a [conflict](super::Conflict::Unheld).
@@ -188,7 +220,11 @@ impl<'a> Comparison<'a> {
             .is_some_and(|baseline| baseline.may_have_set(self.holder, self.holder.parse(text)));
         self.holder != SizeOption::Cpulimit
             && !is_agents
-            && !self.holds_at(self.size, self.ceiling)
+            && self.has.1 != self.size
+            && !self
+                .record
+                .changes
+                .holds_at(self.resource, self.has.1, (self.size, self.ceiling))
             && !self.is_as_before(name)
             && self.record.changes.copied.get(name) != Some(value)
     }
@@ -242,6 +278,7 @@ impl OwnedConfig {
                 config: self.with_values(&plain),
                 plain,
                 holder: it.holder,
+                is_rollback: it.size_after_rollback().is_some(),
             })
         }))
     }
@@ -295,7 +332,12 @@ impl OwnedConfig {
             plain: edit.plain.clone(),
         };
         self.update_sizes(&mut record, &new, resource);
-        let mut plan = self.plan_for((edit.from, edit.to), new.actual, record.changes);
+        let mut guest = self.clone();
+        if edit.is_rollback && self.set_by_agent(edit.holder.name()).is_some() {
+            let held = self.with_values(&new.actual).configured_options();
+            guest.configured.set(edit.holder, held.get(edit.holder));
+        }
+        let mut plan = guest.plan_for((edit.from, edit.to), new.actual, record.changes);
         self.raise_to_running_memory(&mut plan);
         Ok(plan)
     }

@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Changes, OwnedConfig, PREPARED, Record};
+use super::edited::ceiling_and_size;
+use super::{Changes, OwnedConfig, PREPARED, Record, Values};
 use crate::files::{FilesError, SharedFiles};
 use vm_autoscale_model::{
     BeforePrepare, ConfiguredOptions, GuestKind, NodeName, Resource, SizeOption, VmId,
@@ -101,6 +102,7 @@ impl OwnedConfig {
                 sizes.1.set(resource, ceiling.get(resource));
             }
             own.earlier_sizes.clone_from(&source.earlier_sizes);
+            self.use_size_at_copy(own, resource);
             match resource {
                 Resource::Cpu => own.onlines_vcpus |= source.onlines_vcpus,
                 Resource::Memory => own.deflate_on_oom |= source.deflate_on_oom,
@@ -108,7 +110,57 @@ impl OwnedConfig {
         }
     }
 
-    /// The preparation of the related VM with which this one has the most values in common. Records that cannot be read do not count.
+    /// The ceiling of `resource` at the next start, and the size at which the VM is held without the agent's values.
+    fn ceiling_and_size(&self, resource: Resource) -> (u64, u64) {
+        ceiling_and_size(&self.config.next_as_configured(&self.configured), resource)
+    }
+
+    /// Whether the VM is held at the size that `changes` have for `resource`.
+    fn has_size_of(&self, changes: &Changes, resource: Resource) -> bool {
+        let (_, held) = self.ceiling_and_size(resource);
+        (changes.sizes).is_some_and(|(size, ceiling)| {
+            changes.holds_at(resource, held, (size.get(resource), ceiling.get(resource)))
+        })
+    }
+
+    /// Takes the inherited `changes` back to the size that the source had when it was copied, if it was resized since.
+    fn use_size_at_copy(&self, changes: &mut Changes, resource: Resource) {
+        let ([top, ..], (_, held)) = (rules::options(resource), self.ceiling_and_size(resource));
+        if self.has_size_of(changes, resource) || self.has_value_of(changes, top) {
+            return;
+        }
+        let Some((size, ceiling)) = changes
+            .earlier(resource)
+            .find(|sizes| changes.holds_at(resource, held, *sizes))
+        else {
+            return;
+        };
+        let before = Values::from_iter(rules::options(resource).map(|name| {
+            let option = changes.options.get(name);
+            (
+                name.to_owned(),
+                option.and_then(|option| option.before.clone()),
+            )
+        }));
+        let [plain, whole] =
+            [size, ceiling].map(|size| self.resized(&before, resource.amount(size as f64), None));
+        for (name, option) in changes
+            .options
+            .iter_mut()
+            .filter(|(name, _)| plain.contains_key(*name))
+        {
+            option.before.clone_from(&plain[name]);
+            if name == top {
+                option.pending = whole[name].iter().cloned().collect();
+            }
+        }
+        if let Some(sizes) = &mut changes.sizes {
+            sizes.0.set(resource, size);
+            sizes.1.set(resource, ceiling);
+        }
+    }
+
+    /// The preparation of the related VM with which this one has the most sizes and values in common. Records that cannot be read do not count.
     fn find_source(&self, files: &impl SharedFiles) -> Option<Changes> {
         let vms = files.guests(PREPARED).unwrap_or_default().into_iter();
         let records = vms.filter_map(|vm| Record::read(files, vm).ok());
@@ -129,7 +181,16 @@ impl OwnedConfig {
         let related = records
             .filter(|record| self.is_related_to(record))
             .map(|record| record.changes);
-        related.filter(is_likely).max_by_key(common)
+        // A sibling that was resized still has the values of the common source in its record.
+        let sizes = |changes: &Changes| {
+            Resource::ALL
+                .into_iter()
+                .filter(|resource| self.has_size_of(changes, *resource))
+                .count()
+        };
+        related
+            .filter(is_likely)
+            .max_by_key(|changes| (sizes(changes), common(changes)))
     }
 
     /// A clone keeps the creation time of its source, and a restored backup also its UUID. VMs from before Proxmox VE 7.1 have no such

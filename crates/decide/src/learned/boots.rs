@@ -8,6 +8,8 @@ use vm_autoscale_model::{CapabilityCause, LastBoot, MemoryDemand, Mib, Moment, V
 
 /// The time after which a driver that has never answered counts as missing. One that has worked gets [`VmView::LONGEST_BOOT`].
 const SILENT: Duration = Duration::from_secs(120);
+/// A working driver sends its statistics within this time after the agent has first asked for them.
+const FIRST_STATISTICS: Duration = Duration::from_secs(5);
 /// A boot that fills its page cache ends once it has touched less than [`NOTABLE`] for this long, or after [`MemoryDemand::BOOT`].
 const STEADY: Duration = Duration::from_secs(10);
 const NOTABLE: Mib = Mib(64);
@@ -58,13 +60,16 @@ impl Boots {
                 }
             }
             Some(CapabilityCause::NoDriver | CapabilityCause::NoMemoryStatistics) => {
-                // A reboot inside the guest keeps the process, so a driver that has worked can be silent at any uptime.
-                let (since, longest) = if self.last.has_driver() || self.measured.is_some() {
-                    (*self.silent_since.get_or_insert(now), VmView::LONGEST_BOOT)
+                // A reboot inside the guest keeps the process, so a driver can be silent at any uptime. A wrong verdict costs a VM its ceiling.
+                let silence = now.since(*self.silent_since.get_or_insert(now)).min(uptime);
+                let longest = if self.last.has_driver() || self.measured.is_some() {
+                    VmView::LONGEST_BOOT
+                } else if vm.configured_options.most_memory() < vm.memory.configured {
+                    SILENT
                 } else {
-                    (now - uptime, SILENT)
+                    FIRST_STATISTICS
                 };
-                if now.since(since.max(now - uptime)) >= longest {
+                if silence >= longest && uptime >= SILENT {
                     self.last = LastBoot::NoDriver;
                 }
             }

@@ -386,8 +386,17 @@ impl Guest {
             true => "args: -global virtio-balloon-pci.deflate-on-oom=on\n",
             false => "",
         };
+        // A copy has the creation time of its source. Only these VMs are copied.
+        let meta = if self.tag == Some(PREPARING) {
+            format!(
+                "meta: creation-qemu=9.2.0,ctime=1760000{id}\nvmgenid: {}\n",
+                generation(*id, 0)
+            )
+        } else {
+            String::new()
+        };
         format!(
-            "{args}{balloon}cores: {cores}\nmemory: {memory}\nname: vm{id}\nostype: {ostype}\n{tags}"
+            "{args}{balloon}cores: {cores}\nmemory: {memory}\n{meta}name: vm{id}\nostype: {ostype}\n{tags}"
         )
     }
 
@@ -505,4 +514,9 @@ impl fmt::Display for Day {
             self.last_commands
         )
     }
+}
+
+/// The `vmgenid` that Proxmox VE gives the VM `id` when it creates or restores it in the second `at`.
+pub(crate) fn generation(id: u32, at: u32) -> String {
+    format!("{id:08}-0000-4000-8000-{at:012}")
 }

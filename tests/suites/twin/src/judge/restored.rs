@@ -32,7 +32,11 @@ impl Judge {
                 );
                 continue;
             }
-            let differences = differences(&vm.configured.text(), &vm.text);
+            let (mut configured, next) = (vm.configured.clone(), vm.config.next());
+            if vm.has_admins_balloon && next.balloon == Some(next.memory) {
+                configured.set_now("balloon", Some(&vm.next_size().to_string()));
+            }
+            let differences = differences(&configured.text(), &vm.text);
             if !differences.is_empty() {
                 let kind = if has_size_from_before_edit(vm) {
                     Kind::EditToAgentsSize

@@ -2,7 +2,7 @@
 
 use super::programs::Programs;
 use super::{Container, Place, Qemu, World, with_pending_applied};
-use crate::day::{Edit, Event, Trouble, What};
+use crate::day::{Edit, Event, Trouble, What, generation};
 use vm_autoscale_pve::config_file::ConfigLines;
 
 /// The seconds of a reboot of the node, and between the starts of two guests after it (Nodes.pm: startall).
@@ -154,13 +154,20 @@ impl World<'_> {
         self.move_file(id, Place::Here);
         let (mut lines, name) = (ConfigLines::new(&text), format!("vm{id}"));
         lines.set_now("lock", None);
-        lines.set_now("name", Some(&name));
-        configured.set_now("name", Some(&name));
+        for (option, value) in [("name", name), ("vmgenid", generation(id, self.now))] {
+            lines.set_now(option, Some(&value));
+            configured.set_now(option, Some(&value));
+        }
         self.write_config(id, &lines.text());
-        let (now, largest) = (self.now, self.vm(from).largest_edit);
+        let (now, largest, has_balloon) = (
+            self.now,
+            self.vm(from).largest_edit,
+            self.vm(from).has_admins_balloon,
+        );
         let vm = self.vm_mut(id);
         (vm.configured, vm.starts_at) = (configured, Some(now + 1));
         vm.largest_edit = vm.largest_edit.max(largest);
+        vm.has_admins_balloon |= has_balloon;
     }
 
     fn edit(&mut self, id: u32, edit: Edit) {
@@ -169,19 +176,19 @@ impl World<'_> {
         let (ceiling, configured) = (self.vm(id).config.next().memory, self.vm(id).next_size());
         let balloon = self.vm(id).config.next().balloon;
         let mut settings = vec![(option, value.clone())];
+        // Without the agent's `balloon`, Proxmox VE would not ask the admin for one.
         if matches!(edit, Edit::Resize(size) if balloon.is_some_and(|balloon| balloon.0 as i64 > size))
         {
-            settings.push(("balloon", value));
+            settings.push(("balloon", value.clone()));
         }
         if self.qm_set(id, &settings).is_ok() {
             let vm = self.vm_mut(id);
             if let Edit::Resize(size) = edit {
                 vm.largest_edit = vm.largest_edit.max(size);
+                vm.has_admins_balloon |= settings.len() > 1;
             }
             vm.has_opted_out |= was_managed && !vm.is_managed();
-            for (option, value) in &settings {
-                vm.configured.set_now(option, value.as_deref());
-            }
+            vm.configured.set_now(option, value.as_deref());
             vm.lost_shares_unmanaged |= edit == Edit::DeleteShares && !vm.is_managed();
             if let Edit::Memory(size) = edit {
                 vm.before_edit_to_agents_size = vm

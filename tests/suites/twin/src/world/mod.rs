@@ -94,6 +94,8 @@ pub(crate) struct Vm<'a> {
     pub(crate) configured_size: i64,
     /// The largest size that the admin has given the VM by hand.
     largest_edit: i64,
+    /// Whether the admin has had to set `balloon` to the new `memory`, which means the same as no `balloon`.
+    pub(crate) has_admins_balloon: bool,
     /// The configured size to which the undo of `rightsize` must lead.
     before_rightsize: Option<i64>,
     /// Whether a tool has deleted `shares` while the VM had not opted in.
@@ -259,6 +261,7 @@ impl<'a> World<'a> {
             configured: ConfigLines::new(&guest.config()),
             configured_size: guest.memory,
             largest_edit: guest.memory,
+            has_admins_balloon: false,
             before_rightsize: None,
             lost_shares_unmanaged: false,
             has_opted_out: guest.tag.is_none()
