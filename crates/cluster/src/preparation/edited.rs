@@ -181,10 +181,12 @@ impl<'a> Comparison<'a> {
             })
         });
         let snapshots = || VmConfig::at_snapshots(&self.guest.text);
+        // A value of the snapshot counts as the agent's if the VM had it before the rollback too.
+        let in_file = ceiling_and_size(&self.guest.config.next(), self.resource);
         let is_snapshot = |_: &(u64, u64)| {
             snapshots()
                 .iter()
-                .any(|then| ceiling_and_size(then, self.resource) == self.has)
+                .any(|then| [self.has, in_file].contains(&ceiling_and_size(then, self.resource)))
         };
         exact
             .or_else(|| known.next().filter(is_snapshot))

@@ -218,7 +218,12 @@ impl Guest<'_> {
             .resting_size
             .is_some_and(|size| size + method.grain() > self.configured);
         // With `shares: 0`, the configured `balloon` of an auto-ballooned VM is a size from which only the agent would raise it.
-        let would_boot_small = proposal.has_opted_out && options.auto_ballooning().can_lower();
+        let keeps_all = proposal
+            .verdict
+            .min
+            .is_some_and(|min| Size::from(min) >= self.configured);
+        let would_boot_small =
+            (proposal.has_opted_out || keeps_all) && options.auto_ballooning().can_lower();
         if is_within && rests_at_configured && has_own_ceiling && !would_boot_small {
             let is_pending =
                 |option: &String| ["memory", "balloon", "shares"].contains(&option.as_str());

@@ -71,9 +71,9 @@ fn a_silent_driver_is_remembered_but_a_reboot_is_no_silence() {
     let mut harness = prepared();
     let id = harness.vm(101).id;
     silence(&mut harness);
-    counted(&mut harness, &[60], 5000);
+    counted(&mut harness, &[10, 60], 5000);
     assert_eq!(harness.learned.last_boot(id), LastBoot::Unknown);
-    counted(&mut harness, &[130], 5000);
+    counted(&mut harness, &[60, 135], 5000);
     let stored: Learned =
         serde_json::from_str(&serde_json::to_string(&harness.learned).unwrap()).unwrap();
     assert_eq!(stored.last_boot(id), LastBoot::NoDriver);
