@@ -17,8 +17,8 @@ use vm_autoscale_model::present::{
     adaptive_rule, cache_rule, quorum_problem, resting_rule, span, sufficient_sizes,
 };
 use vm_autoscale_model::{
-    Actor, Amount, ConfiguredOptions, Cores, Event, EventKind, GuestKind, Moment, Outlook, Problem,
-    Reading, VmId, sanitize,
+    Actor, Amount, Cores, Event, EventKind, GuestKind, Moment, Outlook, Problem, Reading, VmId,
+    sanitize,
 };
 use vm_autoscale_observe::AUTO_BALLOONING;
 use vm_autoscale_record::{ResourceState, State, VmState, events};
@@ -89,9 +89,15 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
 }
 
 /// The sizes of `vm` without the changes of the agent; `None` if they cannot be read.
-fn configured_options(layout: &Layout, vm: &VmState) -> Option<ConfiguredOptions> {
+fn configured_options(layout: &Layout, vm: &VmState) -> Option<size::Configured> {
     let (files, node, id) = (Mounted::new(layout.clone()), vm.node.clone(), vm.vmid);
-    let read = move || Some(OwnedConfig::read(&files, &node, id).ok()?.configured);
+    let read = move || {
+        let guest = OwnedConfig::read(&files, &node, id).ok()?;
+        Some(size::Configured {
+            options: guest.configured,
+            overhead: guest.overhead(&files).unwrap_or_default(),
+        })
+    };
     etc_pve::read_with_deadline(layout, read).ok()?
 }
 
@@ -164,7 +170,7 @@ pub(super) fn text(state: &State, vm: &VmState, changes: &[Event], now: Moment) 
 fn text_with(
     state: &State,
     vm: &VmState,
-    configured: Option<&ConfiguredOptions>,
+    configured: Option<&size::Configured>,
     changes: &[Event],
     shared: &[LastChange],
     now: Moment,

@@ -164,6 +164,7 @@ pub(super) fn state() -> State {
         },
         releases: Vec::new(),
         power_cycles: Vec::new(),
+        released: Vec::new(),
         reduced_copies: Vec::new(),
         problems: Vec::new(),
         quorate: Reading::known(true, ago(1), Source::ConfigFile),

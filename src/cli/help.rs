@@ -9,11 +9,11 @@ use super::table::wrapped;
 /// The headings of the help with their commands. A command that only a service or a package's script runs is in no group.
 const GROUPS: [(&str, &[&str]); 5] = [
     (
-        "The first week",
-        &["report", "rightsize", "manage", "status", "release"],
+        "Scale guests",
+        &["manage", "prepare", "status", "pause", "resume", "release"],
     ),
     ("Find out why", &["explain", "history", "doctor", "top"]),
-    ("Control the agent", &["prepare", "pause", "resume"]),
+    ("Find the right sizes", &["report", "rightsize"]),
     ("Plan and bill", &["backtest", "ledger"]),
     ("Set up", &["check-config", "notify-test", "import-config"]),
 ];
@@ -66,7 +66,9 @@ pub(super) fn arranged(program: Command) -> Command {
     let template = format!(
         "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{groups}{{after-help}}\n\n\
          {header}Options:{header:#}\n{{options}}\n\n\
-         `vm-autoscale COMMAND --help` explains a command. Start with `report`."
+         `vm-autoscale COMMAND --help` explains a command. To let a guest grow, give it a\n\
+         range in /etc/vm-autoscale/config.yaml, or run:\n  \
+         vm-autoscale manage VMID --max-cpu 400% --max-memory 200% --prepare"
     );
     program
         .after_help("`vm-autoscale --help` and `man vm-autoscale` list more commands.")

@@ -272,6 +272,15 @@ fn screen(state: &State, now: Moment, width: usize, last_day: &LastDay) -> Strin
     }
     text += &range_gaps(state);
     text.extend(pending_sizes(state));
+    text.extend(own_guests(state).filter_map(|vm| {
+        Some(format!(
+            "{} {} {}.\n",
+            vm.kind,
+            vm.vmid,
+            vm.pending_below_need()?
+        ))
+    }));
+    text.extend(released(state));
     text
 }
 
@@ -318,6 +327,14 @@ fn free_for_starts(capacity: MemoryCapacity) -> String {
             .map(|figure| format!("\n{figure}")),
     );
     line + "\n"
+}
+
+/// The guests that stay released although `select.vms` has them, and the command that scales them again.
+fn released(state: &State) -> Option<String> {
+    let vms = Vec::from_iter(state.released.iter().map(VmId::to_string)).join(" ");
+    (!vms.is_empty()).then(|| {
+        format!("Selected, but released and not scaled: {vms}\n  vm-autoscale manage {vms}\n")
+    })
 }
 
 /// The VMs, managed or not, whose sizes or methods change with their next power cycle, and the command for it.

@@ -87,8 +87,9 @@ pub(super) fn start_automatic(
             .not_known
             .iter()
             .map(|what| format!("It is unknown {what}."));
-        for note in prepared.notes.iter().cloned().chain(unknown) {
-            tracing::info!(VMID = vm.get(), "VM {vm}: {note}");
+        let notes = Vec::from_iter(prepared.notes.iter().cloned().chain(unknown));
+        if !notes.is_empty() {
+            tracing::info!(VMID = vm.get(), "VM {vm}: {}", notes.join(" "));
         }
         then(daemon, None);
     });

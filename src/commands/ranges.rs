@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::next_start::{is_free, state_of};
 use super::{Context, Daemon, assess, prepare, queue};
 use vm_autoscale_host::pools;
+use vm_autoscale_model::present::stays_released;
 use vm_autoscale_model::{
     CapabilityCause, ConfiguredOptions, Gap, GuestKind, LastBoot, MemoryAccount, Power, Reason,
     Resource, ScalingRange, Settings, Snapshot, UserLimits, VmId, VmView,
@@ -40,6 +41,8 @@ pub(crate) struct Ranges {
     is_preparing: bool,
     /// The guests whose section has no effect, as far as the journal has them.
     unused_sections: BTreeSet<VmId>,
+    /// See [`State::released`].
+    released: BTreeSet<VmId>,
     failures: HourlyWarnings,
 }
 
@@ -53,6 +56,8 @@ struct GuestRanges {
     logged: BTreeMap<Resource, String>,
     /// Whether the guest was managed at the start of the agent, which would otherwise log two lines for each guest.
     is_from_start: bool,
+    /// The time since which a range is unknown, as that of the memory is during a boot.
+    unknown_since: Option<Instant>,
     due: Option<Due>,
     failed: Option<Instant>,
 }
@@ -81,6 +86,7 @@ impl PartialEq for SameConfig {
 impl Ranges {
     /// Adds the ranges to the guests in `state`.
     pub(crate) fn fill_in(&self, state: &mut State) {
+        state.released = Vec::from_iter(self.released.iter().copied());
         for vm in &mut state.vms {
             if let Some(guest) = self.guests.get(&vm.vmid) {
                 vm.ranges = Arc::clone(&guest.ranges);
@@ -118,6 +124,7 @@ pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
             .for_each(|guest| guest.facts = None);
     }
     warn_of_unused_sections(daemon, &context.settings, &mut ranges.unused_sections);
+    log_released(daemon, &context.settings, &mut ranges.released);
     ranges.guests.retain(|vm, _| {
         snapshot
             .vms
@@ -266,15 +273,28 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
     };
     guest.due = assessment.due();
     let mut ranges = assessment.reach.ranges;
-    for range in &mut ranges {
-        if facts.leaves_vcpus_offline {
-            range.note_offline_vcpus(vm);
-        }
+    if facts.leaves_vcpus_offline {
+        ranges
+            .iter_mut()
+            .for_each(|range| range.note_offline_vcpus(vm));
+    }
+    let now = Instant::now();
+    let has_unknown = ranges
+        .iter()
+        .any(|range| matches!(range.gap, Some(Gap::Unknown { .. })));
+    guest.unknown_since = has_unknown.then(|| guest.unknown_since.unwrap_or(now));
+    // Good news waits for the other resource, so that a boot has one line.
+    let waits = guest
+        .unknown_since
+        .is_some_and(|since| now < since + AGAIN_AFTER);
+
+    let mut news = Vec::new();
+    for range in &ranges {
         // A power cycle is not worth a line, a preparation has its own, and offline vCPUs are logged as a problem.
         let is_passing = match range.gap {
             Some(Gap::Unknown { .. } | Gap::PreparationDue | Gap::OfflineVcpus) => true,
             _ if guest.due == Some(Due::Correction) => true,
-            _ => !runs && !range.needs_attention,
+            _ => (!runs || waits) && !range.needs_attention,
         };
         if is_passing {
             continue;
@@ -283,15 +303,31 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
             Some(logged) => logged != range.text,
             None => !guest.is_from_start || range.needs_attention || range.max > range.size,
         };
-        if is_news && range.needs_attention {
-            tracing::warn!(VMID = vm.get(), "{kind} {vm}: {}", range.text);
-        } else if is_news {
-            tracing::info!(VMID = vm.get(), "{kind} {vm}: {}", range.text);
-        }
+        news.extend(is_news.then_some(range));
     }
+    log(kind, vm, &news);
     let has_gap = ranges.iter().any(|range| range.most < range.max);
-    guest.again = guest.again.filter(|_| has_gap);
+    guest.again = guest.again.filter(|_| has_gap || waits);
     guest.ranges = ranges.into();
+}
+
+/// Writes `ranges` to the journal, in one line if both have the same level.
+fn log(kind: GuestKind, vm: VmId, ranges: &[&ScalingRange]) {
+    let write = |needs_attention: bool, text: &str| {
+        if needs_attention {
+            tracing::warn!(VMID = vm.get(), "{kind} {vm}: {text}");
+        } else {
+            tracing::info!(VMID = vm.get(), "{kind} {vm}: {text}");
+        }
+    };
+    match ranges {
+        [cpu, memory] if cpu.needs_attention == memory.needs_attention => {
+            write(cpu.needs_attention, &ScalingRange::joined(memory, cpu));
+        }
+        _ => ranges
+            .iter()
+            .for_each(|range| write(range.needs_attention, &range.text)),
+    }
 }
 
 /// Warns once about each section under `vms` whose guest does not exist, or is on this node and not managed.
@@ -319,4 +355,25 @@ fn warn_of_unused_sections(daemon: &dyn Daemon, settings: &Settings, warned: &mu
             tracing::warn!(VMID = vm.get(), "{} {vm} {why}", daemon.kind_of(vm));
         }
     }
+}
+
+/// Logs each guest of this node that stays released although `select.vms` has it, once.
+fn log_released(daemon: &dyn Daemon, settings: &Settings, logged: &mut BTreeSet<VmId>) {
+    let guests = daemon.guests();
+    let is_selected = |vm: &VmId| {
+        guests.is_here(*vm)
+            && guests
+                .candidate(*vm)
+                .is_some_and(|guest| settings.is_released_but_listed(&guest))
+    };
+    let released = BTreeSet::from_iter(guests.released().filter(is_selected));
+    for vm in released.difference(logged) {
+        tracing::info!(
+            VMID = vm.get(),
+            "{} {vm} {}",
+            daemon.kind_of(*vm),
+            stays_released(*vm)
+        );
+    }
+    *logged = released;
 }

@@ -238,6 +238,7 @@ pub(super) async fn examine(
         ));
     }
     attention.extend(state.and_then(|state| small_cache(state, vm)));
+    attention.extend(state.and_then(|state| state.vm(vm)?.pending_below_need()));
     let guest = GuestState {
         // An unmanaged guest is examined only on request, and then gets the same checks.
         is_managed: true,

@@ -101,9 +101,20 @@ impl DoctorReport {
                 .extend(hibernation_warning(layout).map(|text| Finding::new(Subject::Node, text)));
             check_settings(layout, &settings, &datacenter, &mut checks, &mut notes);
         }
-        let unused = super::unused::unused_sections(layout, &settings).into_iter();
-        let unused = unused.filter(|(vm, of, _)| of == node && only.is_none_or(|only| only == *vm));
-        attention.extend(unused.map(|(vm, _, why)| Finding::new(Subject::guest(vm), why)));
+        let finding = |(vm, of, line): (VmId, NodeName, String)| {
+            (of == *node && only.is_none_or(|only| only == vm))
+                .then(|| Finding::new(Subject::guest(vm), line))
+        };
+        attention.extend(
+            super::unused::unused_sections(layout, &settings)
+                .into_iter()
+                .filter_map(finding),
+        );
+        notes.extend(
+            super::unused::released_guests(layout, &settings)
+                .into_iter()
+                .filter_map(finding),
+        );
         attention.extend(selected_only_here(layout, node, &settings, &vms));
         let mut findings = Vec::new();
         let account = std::sync::OnceLock::new();

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{NodeName, Settings, VmId, VmPattern};
+use vm_autoscale_model::present::stays_released;
+use vm_autoscale_model::{Candidate, NodeName, Settings, VmId, VmPattern};
 use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs};
 
 /// A sentence about each VMID in the configuration whose guest does not exist, or has settings but is not selected.
@@ -22,7 +23,9 @@ pub(crate) fn unused_vmids(layout: &Layout, settings: &Settings) -> Vec<String> 
     let missing = missing.map(|vm| {
         format!("the configuration names VM {vm}, but this cluster has no VM or container {vm}")
     });
-    let unused = unused_sections(layout, settings).into_iter();
+    let unused = unused_sections(layout, settings)
+        .into_iter()
+        .chain(released_guests(layout, settings));
     missing.chain(unused.map(|(.., why)| why)).collect()
 }
 
@@ -31,16 +34,39 @@ pub(super) fn unused_sections(
     layout: &Layout,
     settings: &Settings,
 ) -> Vec<(VmId, NodeName, String)> {
+    let guests = |_: &Datacenter| settings.vms.keys().copied().collect();
+    describe(layout, guests, |guest| settings.unused_section(guest))
+}
+
+/// The guests that stay released although `select.vms` has them, each with its node and its line.
+pub(super) fn released_guests(
+    layout: &Layout,
+    settings: &Settings,
+) -> Vec<(VmId, NodeName, String)> {
+    let line = |guest: &Candidate<'_>| {
+        settings
+            .is_released_but_listed(guest)
+            .then(|| stays_released(guest.id))
+    };
+    describe(layout, |datacenter| datacenter.released().collect(), line)
+}
+
+/// Those `guests` that have a `line`, which continues their name.
+fn describe(
+    layout: &Layout,
+    guests: impl FnOnce(&Datacenter) -> Vec<VmId>,
+    line: impl Fn(&Candidate<'_>) -> Option<String>,
+) -> Vec<(VmId, NodeName, String)> {
     let (Ok(list), Ok(datacenter)) = (VmList::read(layout), Datacenter::read(layout)) else {
         return Vec::new();
     };
-    let unused = settings.vms.keys().copied().filter_map(|vm| {
+    let described = guests(&datacenter).into_iter().filter_map(|vm| {
         let node = &list.get(vm)?.node;
         let config = VmConfig::parse(&pmxcfs::read_vm_config(layout, node, vm).ok()??);
-        let why = settings.unused_section(&datacenter.candidate(vm, &config))?;
-        Some((vm, node.clone(), format!("{} {vm} {why}", config.kind())))
+        let line = line(&datacenter.candidate(vm, &config))?;
+        Some((vm, node.clone(), format!("{} {vm} {line}", config.kind())))
     });
-    unused.collect()
+    described.collect()
 }
 
 #[cfg(test)]

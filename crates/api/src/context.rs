@@ -209,9 +209,10 @@ impl ServerContext {
         vm: VmId,
         read: impl FnOnce(Reader) -> Result<T, HistoryError> + Send + 'static,
     ) -> Result<T, ApiProblem> {
-        self.sources.last_read.mark_read(clock::now());
+        let last_read = self.sources.last_read.clone();
         let present = self.present_guest(vm).ok();
-        let asked = |directory: &Path| {
+        let asked = move |directory: &Path| {
+            last_read.mark_read(clock::now());
             let reader = Reader::open(&directory.join(vm_autoscale_history::FILE));
             Ok(reader.and_then(|reader| read(reader.restricted_to(present))))
         };

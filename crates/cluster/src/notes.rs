@@ -6,6 +6,7 @@
 
 mod placement;
 mod rewrite;
+pub(crate) mod sentence;
 
 use std::collections::BTreeMap;
 use std::ops::Range;

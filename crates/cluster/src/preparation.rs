@@ -20,12 +20,12 @@ use crate::baseline::Baseline;
 use crate::edits::Edit;
 use crate::facts::VmFacts;
 use crate::files::{FilesError, SharedFiles, config_path};
-use crate::notes::with_line;
+use crate::notes::{sentence, with_line};
 use percentage_base::Sizes;
 use record::{Changes, PreparedOption, Record, Values, Written};
 use vm_autoscale_host::clock;
 use vm_autoscale_model::{
-    ConfiguredOptions, Identity, Method, Moment, NodeName, OutcomeCause, Resource, Setting,
+    ConfiguredOptions, Cores, Identity, Method, Moment, NodeName, OutcomeCause, Resource, Setting,
     SizeOption, UserLimits, VmId, VmSettings,
 };
 use vm_autoscale_pve::advice::deflation;
@@ -351,6 +351,32 @@ impl OwnedConfig {
         }
         crate::record_intent(files, &self.node, self.vm, &options, now)?;
         self.replace(files, &lines.text())
+    }
+
+    /// Writes the configured size of a VM with a ceiling into the visible sentence of its notes, and removes the sentence from any
+    /// other VM. Notes without it get it only if it `is_new`. The caller holds the VM's lock.
+    ///
+    /// # Errors
+    /// [`Denied`]: the file is unchanged.
+    pub fn update_sentence(&self, files: &impl SharedFiles, is_new: bool) -> Result<(), Denied> {
+        let present = Self::read(files, &self.node, self.vm)?;
+        if !is_new && !sentence::is_in(&present.text) {
+            return Ok(());
+        }
+        let (size, next) = (
+            Sizes::of(&present.percentage_base(files).unprepared()),
+            present.config.next(),
+        );
+        let has_ceiling = present.is_prepared(files)?
+            && (size.vcpus < next.max_vcpus() || size.memory < next.memory);
+        let text = sentence::with(
+            &present.text,
+            has_ceiling.then_some((Cores::whole(size.vcpus), size.memory)),
+        );
+        if text == present.text {
+            return Ok(());
+        }
+        present.replace(files, &text)
     }
 
     /// Adds `deflate-on-oom` to `args`. The caller has held the VM's lock since [`Self::read`].

@@ -41,7 +41,7 @@ const OLDEST_READING: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub struct Recorder {
     /// `None` after the stop.
-    entries: Option<SyncSender<Entry>>,
+    entries: Option<Arc<SyncSender<Entry>>>,
     writer: Option<JoinHandle<()>>,
     /// Messages from the thread: the error if it cannot write, and `Ok` when it can write again.
     news: Receiver<Result<(), String>>,
@@ -77,7 +77,9 @@ impl Recorder {
     pub fn start(path: PathBuf) -> std::io::Result<Self> {
         let (entries, inbox) = sync_channel(WAITING);
         let (reports, news) = channel();
+        let entries = Arc::new(entries);
         let mut writer = Writer::new(path);
+        writer.last_read.entries = Arc::downgrade(&entries);
         let (spent, dropped) = (Arc::clone(&writer.spent), Arc::clone(&writer.dropped));
         let (last_read, pressure_events) = (
             writer.last_read.clone(),

@@ -161,6 +161,12 @@ pub struct ResourceNeed {
     pub has: Option<f64>,
     /// The configured size. It differs from `has` only if the agent has changed the guest.
     pub configured: Option<f64>,
+    /// The part of `configured` that `prepare` has added, because the ceiling costs the guest as much.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overhead: Option<f64>,
+    /// Whether the guest is managed, and its next power cycle raises its ceiling.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ceiling_is_pending: bool,
     /// The present need.
     pub now: Option<f64>,
     /// The CPU of the busiest minute, or the highest reading of the memory.

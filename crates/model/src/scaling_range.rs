@@ -40,6 +40,9 @@ pub enum Gap {
     NotPrepared {
         /// The largest size with these options.
         then: f64,
+        /// Whether `prepare: true` is set and does not apply, for example because the mode is not `auto`.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_prepare_set: bool,
     },
     /// The same with `prepare: true`: the agent is about to set them.
     PreparationDue,

@@ -384,6 +384,15 @@ impl Settings {
         }
     }
 
+    /// Whether only a release keeps `select.vms` from managing `vm`.
+    pub fn is_released_but_listed(&self, vm: &Candidate<'_>) -> bool {
+        let mut unreleased = vm.clone();
+        unreleased.member.is_released = false;
+        self.opt_in(vm) == Selection::No
+            && self.exclusion(vm).is_none()
+            && self.select.manages_by_list(&unreleased)
+    }
+
     /// The warning about `vm` if it has a section that has no effect. An exclusion and a release are deliberate, and a
     /// minimum also applies to the recommended size of an unmanaged guest.
     pub fn unused_section(&self, vm: &Candidate<'_>) -> Option<String> {

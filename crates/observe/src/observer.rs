@@ -203,6 +203,11 @@ impl Observer {
         Some(self.datacenter.candidate(vm, config))
     }
 
+    /// See [`Datacenter::released`].
+    pub fn released(&self) -> impl Iterator<Item = VmId> {
+        self.datacenter.released()
+    }
+
     /// The guest in the form that events use.
     pub fn vm_ref(&self, id: VmId) -> VmRef {
         let config = self.listed.get(&id).and_then(GuestEntry::last_config);

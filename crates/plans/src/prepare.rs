@@ -232,18 +232,19 @@ fn advise(
     })];
     steps.extend((!by_qm.is_empty()).then_some(Step::Configure(by_qm)));
     // `qm set --balloon` would also return the reclaimed memory, which the node may not have, and would end a shrink.
-    let reduced = inputs
-        .vm()?
-        .balloon()
-        .filter(|has| *has + Mib(1) < config.memory_given());
-    let reduced = reduced.filter(|_| set.iter().any(|set| set.option == "balloon"));
-    if let Some(has) = reduced.filter(|_| phase == Phase::Change) {
+    if phase == Phase::Change
+        && set.iter().any(|set| set.option == "balloon")
+        && let Some(has) = inputs.vm()?.balloon()
+    {
         let account = inputs.memory()?.as_ref().ok();
         let target = account.and_then(|account| account.shrinking.get(&vm));
-        steps.push(Step::Optional(
-            Box::new(Step::LowerBalloon(target.map_or(has, |to| has.min(*to)))),
-            "it has got its reclaimed memory back",
-        ));
+        let keeps = target.map_or(has, |to| has.min(*to));
+        if keeps + Mib(1) < config.memory_given() {
+            steps.push(Step::Optional(
+                Box::new(Step::LowerBalloon(keeps)),
+                "it has got its reclaimed memory back",
+            ));
+        }
     }
     let in_baseline = all.into_iter().filter(|setting| !waits(setting));
     steps.push(Step::Record(RecordChange::SetBaseline(
@@ -258,6 +259,12 @@ fn advise(
     steps.push(Step::Repair {
         doubts_dimms: has_dimms(&next) && !has_dimms(config),
     });
+    if inputs.settings.record_in_notes {
+        steps.push(Step::Optional(
+            Box::new(Step::Edit(FileEdit::AddSentence)),
+            "its notes do not say that it is prepared",
+        ));
+    }
 
     let mut prepared = Prepared {
         command: (!set.is_empty()).then(|| set_command(vm, &set)),

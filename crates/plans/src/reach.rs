@@ -285,7 +285,10 @@ impl Guest<'_> {
             .min(range.max);
         let prepared = top(advice.growth, resource).unwrap_or(next).min(range.max);
         if prepared > next.max(range.most) {
-            return Some(Gap::NotPrepared { then: prepared });
+            return Some(Gap::NotPrepared {
+                then: prepared,
+                is_prepare_set: self.own.prepare,
+            });
         }
         if self.found.running
             && self.gains_at_next_start(resource)

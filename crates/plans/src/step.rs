@@ -123,6 +123,8 @@ pub enum FileEdit {
     Resize(Box<ResizePlan>),
     /// See [`OwnedConfig::remove_spent_line`].
     RemoveSpentLine,
+    /// See [`OwnedConfig::update_sentence`].
+    AddSentence,
 }
 
 impl FileEdit {
@@ -152,6 +154,13 @@ impl FileEdit {
             Self::Resize(plan) => present.resize(files, plan, runs)?,
             Self::RestoreBalloon => present.restore_balloon(files, present.at)?,
             Self::RemoveSpentLine => present.remove_spent_line(files)?,
+            Self::AddSentence => present.update_sentence(files, true)?,
+        }
+        if matches!(
+            self,
+            Self::UndoPreparation | Self::UndoCeiling | Self::Resize(_)
+        ) {
+            present.update_sentence(files, false)?;
         }
         Ok(result)
     }

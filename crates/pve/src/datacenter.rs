@@ -70,6 +70,11 @@ impl Datacenter {
         Ok(datacenter)
     }
 
+    /// The guests that a release has taken out of `select.vms`.
+    pub fn released(&self) -> impl Iterator<Item = VmId> {
+        self.released.iter().copied()
+    }
+
     /// Reads again which guests are released, and which have stored limits or hints.
     ///
     /// # Errors

@@ -307,7 +307,7 @@ fn custom_numa(config: &VmConfig) -> Option<Obstacle> {
     let total: Option<Mib> = config.numa_nodes.values().copied().sum();
     match total.filter(|total| *total != config.memory) {
         Some(total) => refused(format!(
-            "its NUMA topology (numa0 to numa7) has {total}, but its memory is {}",
+            "its NUMA topology (numa0 to numa7) has {total}, which does not match a memory of {}",
             config.memory
         )),
         None => condition("a custom NUMA topology must fit the VM's cores and memory exactly"),
@@ -526,7 +526,7 @@ mod tests {
         assert_eq!(refusal("memory: 8192\n"), None, "it is not in use");
         assert_eq!(
             refusal("numa: 1\nmemory: 8192\n").unwrap(),
-            "its NUMA topology (numa0 to numa7) has 4 GiB, but its memory is 8 GiB"
+            "its NUMA topology (numa0 to numa7) has 4 GiB, which does not match a memory of 8 GiB"
         );
     }
 

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use vm_autoscale_host::ReadError;
 use vm_autoscale_host::file::read_own;
 use vm_autoscale_model::{
-    Actor, Allow, Amount, Capabilities, ChangeResult, Cores, Figures, Format, GuestKind, Hint,
+    Actor, Allow, Amount, Capabilities, ChangeResult, Cores, Figures, Format, Gap, GuestKind, Hint,
     KnownPeak, LastBoot, MemoryCapacity, MemoryTarget, Method, Mib, Moment, NodeName, OpenWindow,
     Outlook, Pause, Plan, Problem, Reading, Reason, Resource, ScalingRange, SmallCache, Snapshot,
     Stored, UserLimits, Verdict, VmId, VmName,
@@ -54,6 +54,9 @@ pub struct State {
     /// The guests of this node, managed or not, with values of `prepare`, `rightsize` or an undo that wait for a power cycle.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub power_cycles: Vec<VmId>,
+    /// The guests of this node that stay released although `select.vms` has them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub released: Vec<VmId>,
     /// The restored backups and clones on this node that have a reduced size of their source.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reduced_copies: Vec<ReducedCopy>,
@@ -263,6 +266,31 @@ pub struct ResourceState {
 }
 
 impl VmState {
+    /// The warning about a pending `memory` that is below the present need, and that no ceiling makes up for.
+    pub fn pending_below_need(&self) -> Option<String> {
+        let range = self
+            .ranges
+            .iter()
+            .find(|range| range.resource == Resource::Memory)?;
+        let need = self
+            .memory
+            .need
+            .get()
+            .filter(|need| need.value() > range.size)?;
+        let is_pending = self.pending.iter().any(|option| option == "memory");
+        let gets_ceiling = matches!(
+            range.gap,
+            None | Some(Gap::PowerCycle { .. } | Gap::PreparationDue)
+        );
+        (is_pending && !gets_ceiling).then(|| {
+            let size = Resource::Memory.amount(range.size);
+            format!(
+                "needs {need} now, and has only {size} after its next {}",
+                self.kind.restart()
+            )
+        })
+    }
+
     /// The state of the VM's CPU or memory.
     pub fn resource(&self, resource: Resource) -> &ResourceState {
         match resource {
@@ -365,6 +393,7 @@ impl State {
             agent,
             releases: Vec::new(),
             power_cycles: Vec::new(),
+            released: Vec::new(),
             reduced_copies: Vec::new(),
             assessed: None,
             report: None,

@@ -183,6 +183,18 @@ impl Assessor {
         if excluded {
             (cpu, memory) = (without_advice(cpu), without_advice(memory));
         }
+        memory.overhead = self
+            .facts
+            .overheads
+            .get(&reading.guest.id)
+            .map(|size| size.as_f64());
+        if managed && reading.guest.kind == GuestKind::Qemu {
+            let next = config.next();
+            cpu.ceiling_is_pending =
+                next.max_vcpus() > config.max_vcpus() && next.plugged_vcpus() < next.max_vcpus();
+            memory.ceiling_is_pending =
+                next.memory > config.memory && next.memory_given() < next.memory;
+        }
 
         let pending = config
             .pending

@@ -32,6 +32,8 @@ const STARVED_DAYS: usize = 3;
 /// A guest is idle if its busiest minutes stay below this number of cores for [`IDLE_FRACTION`] of the time.
 pub(crate) const IDLE_CORES: f64 = 0.1;
 const IDLE_FRACTION: f64 = 0.95;
+/// A guest that uses this many cores now is not idle, whatever its past.
+const BUSY_CORES: f64 = 0.5;
 /// A peak above this fraction of the memory leaves too little headroom for a fixed size.
 pub(crate) const TIGHT: f64 = 0.9;
 /// A need below this part of the memory is far from it, so more memory would only hold page cache.
@@ -475,7 +477,11 @@ impl Observed<'_> {
             self.past.time_with(|span| span.peak < IDLE_CORES),
             self.past.length(),
         );
-        self.resource == Resource::Cpu && all >= DAY && quiet >= all.mul_f64(IDLE_FRACTION)
+        let is_busy_now = self.now.is_some_and(|now| now >= BUSY_CORES);
+        self.resource == Resource::Cpu
+            && !is_busy_now
+            && all >= DAY
+            && quiet >= all.mul_f64(IDLE_FRACTION)
     }
 
     /// Whether the difference to the configured size is worth a change.

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use vm_autoscale_cluster::{
-    FilesError, HaStatus, Mounted, SharedFiles, VmFacts, facts_path, read_user_settings, rightsized,
+    FilesError, HaStatus, Mounted, OwnedConfig, SharedFiles, VmFacts, facts_path,
+    read_user_settings, rightsized,
 };
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{CpuTimes, NodeMemory};
@@ -24,6 +25,8 @@ pub(crate) struct NodeFacts {
     pub(crate) datacenter: Datacenter,
     /// The configured options of the managed guests that an agent has taken over.
     pub(crate) baselines: BTreeMap<VmId, ConfiguredOptions>,
+    /// See [`OwnedConfig::overhead`].
+    pub(crate) overheads: BTreeMap<VmId, Mib>,
     pub(crate) rightsized: BTreeMap<VmId, Rightsized>,
     /// What `manage` and users have set for guests, or the reason why that is unknown.
     pub(crate) user_settings: BTreeMap<VmId, Result<UserSettings, FilesError>>,
@@ -32,18 +35,27 @@ pub(crate) struct NodeFacts {
 }
 
 impl NodeFacts {
-    /// Blocks.
+    /// Blocks. `with_ceiling` are the VMs that `prepare` can have given a higher `memory`.
     pub(crate) fn read(
         layout: &Layout,
         node: &NodeName,
         guests: &[VmId],
         managed: &BTreeSet<VmId>,
+        with_ceiling: &[VmId],
     ) -> Self {
         let files = Mounted::new(layout.clone());
         let baseline = |vm: &VmId| {
             // `VmFacts::read` would wait for each missing file.
             files.read(&facts_path(*vm)).ok()??;
             Some((*vm, VmFacts::read(&files, *vm).ok()??.baseline.own))
+        };
+        let overhead = |vm: &VmId| {
+            Some((
+                *vm,
+                OwnedConfig::read(&files, node, *vm)
+                    .ok()?
+                    .overhead(&files)?,
+            ))
         };
         let mark = |vm: &VmId| Some((*vm, rightsized(&files, node, *vm).ok()??));
         let cpus = CpuTimes::read(&layout.proc())
@@ -66,6 +78,7 @@ impl NodeFacts {
             ha: HaStatus::read(&files).ok(),
             datacenter: Datacenter::read(layout).unwrap_or_default(),
             baselines: guests.iter().filter_map(baseline).collect(),
+            overheads: with_ceiling.iter().filter_map(overhead).collect(),
             rightsized: guests.iter().filter_map(mark).collect(),
             user_settings: read_user_settings(&files, |vm| guests.contains(&vm))
                 .unwrap_or_else(|why| managed.iter().map(|vm| (*vm, Err(why.clone()))).collect()),

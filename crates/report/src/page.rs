@@ -73,7 +73,9 @@ fn resource(resource: Resource, need: &ResourceNeed) -> Value {
     let bars =
         bars.filter_map(|(x, value)| Some(format!("M{x} {HEIGHT}V{}h1V{HEIGHT}z", y((*value)?))));
     let amount = |value: Option<f64>| {
-        value.map_or_else(String::new, |value| resource.amount(value).to_string())
+        value.map_or_else(String::new, |value| {
+            resource.amount(need.shown(value)).to_string()
+        })
     };
     let size = need.size.filter(|_| need.size != need.has);
     context! {

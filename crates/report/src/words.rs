@@ -164,7 +164,7 @@ pub fn number(resource: Resource, value: f64) -> String {
 
 /// The reasons for the verdict about one resource.
 pub fn reasons(resource: Resource, need: &ResourceNeed) -> Vec<String> {
-    let amount = |value: f64| resource.amount(value);
+    let amount = |value: f64| resource.amount(need.shown(value));
     let mut lines = Vec::new();
     match (need.has, need.peak, need.size) {
         (Some(has), Some(peak), Some(size)) => {
@@ -200,6 +200,12 @@ pub fn reasons(resource: Resource, need: &ResourceNeed) -> Vec<String> {
                     "recommended: {}, because one step removes at most half",
                     amount(size)
                 )),
+                _ if need.fits_grown() => need.configured.map(|size| {
+                    format!(
+                        "the agent has grown it from its configured {}",
+                        amount(size)
+                    )
+                }),
                 _ if size != has => Some(format!("recommended: {}, with headroom", amount(size))),
                 _ if is_tight(need) => Some("little headroom is left at the peak".to_owned()),
                 _ => None,
@@ -299,7 +305,7 @@ pub fn no_advice(resource: Resource, need: &ResourceNeed) -> Option<String> {
         NoAdvice::NoCapacity => "the node has no capacity for a larger size".to_owned(),
         NoAdvice::HeldBelow => format!(
             "is held below its {}: free {resource} on the node, or raise its minimum",
-            resource.amount(need.configured?)
+            resource.amount(need.shown(need.configured?))
         ),
     })
 }

@@ -7,27 +7,38 @@ use vm_autoscale_model::{
 };
 use vm_autoscale_record::{ResourceState, VmState};
 
+/// The sizes of a guest without the changes of the agent.
+pub(super) struct Configured {
+    pub(super) options: ConfiguredOptions,
+    /// The part of the memory in `options` that only makes up for the cost of the ceiling.
+    pub(super) overhead: Mib,
+}
+
 /// One line for each resource whose present and configured sizes are known.
 pub(super) fn lines(
     vm: &VmState,
-    options: Option<&ConfiguredOptions>,
+    configured: Option<&Configured>,
     events: &[Event],
 ) -> Vec<String> {
-    let memory = vm
+    let options = configured.map(|it| &it.options);
+    let overhead = configured.map_or(Mib::ZERO, |it| it.overhead);
+    let full = vm
         .configured_memory
         .or(options.map(ConfiguredOptions::most_memory));
+    let memory = full.map(|full| full.saturating_sub(overhead));
     let cpu = options.and_then(|options| match vm.cpu.method {
         Some(Method::Vcpus | Method::Cores) => options.cpu_size(),
         _ => options.cpu_size().into_iter().chain(options.cpulimit).min(),
     });
     let line = |label: &str, state: &ResourceState, configured: Option<Amount>| {
-        let text = sentence(
-            (vm, options),
-            state,
-            state.allocation.get()?,
-            configured?,
-            events,
-        );
+        let (has, configured) = (state.allocation.get()?, configured?);
+        let text = if overhead > Mib::ZERO && Some(has) == full.map(Amount::Memory) {
+            format!(
+                "all of its configured {configured}, and {overhead} for the cost of its ceiling"
+            )
+        } else {
+            sentence((vm, options), state, has, configured, events)
+        };
         Some(format!("  {label:<9}  {text}"))
     };
     let lines = [

@@ -261,12 +261,13 @@ fn sizes(guest: &GuestNeed, resource: Resource) -> Vec<String> {
     let (mark, size) = match resized.filter(|it| it.pending && need.advised.is_none()) {
         Some(pending) => ("pending ", Some(pending.to)),
         None if is_estimate(need) => ("~", need.size),
+        None if need.fits_grown() => ("", need.configured),
         None => ("", need.size),
     };
     vec![
-        cell(need.has),
+        cell(need.has.map(|size| need.shown(size))),
         cell(need.peak),
-        format!("{mark}{}", cell(size)),
+        format!("{mark}{}", cell(size.map(|size| need.shown(size)))),
     ]
 }
 

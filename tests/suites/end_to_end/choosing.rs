@@ -112,7 +112,10 @@ fn the_excluding_tag_ends_the_limits_of_manage_only_if_it_is_registered() {
         managed(&daemon) == [101]
     });
     let doctor = node.agent(["doctor", "101"]).stdout;
-    assert!(doctor.contains("no-autoscale has no effect"), "{doctor}");
+    assert!(
+        doctor.contains("no-autoscale stops only `rightsize` and `prepare`"),
+        "{doctor}"
+    );
 
     node.write("etc/pve/datacenter.cfg", "registered-tags: no-autoscale\n");
     eventually("it is excluded", || managed(&daemon).is_empty());

@@ -3,10 +3,12 @@
 //! The admin's lines are never decoded and encoded again. Other programs read notes as JSON or YAML: JSON has no comments and
 //! gets no line, and in YAML the line is a comment.
 
+use std::ops::Range;
+
 use granit_parser::{Event, Parser, ScalarStyle};
 use serde::de::IgnoredAny;
 
-use super::find;
+use super::{find, sentence};
 use vm_autoscale_pve::read_notes;
 
 /// The longest notes that Proxmox VE accepts, in characters (QemuServer.pm: $confdesc). The file can have longer notes, but
@@ -15,9 +17,19 @@ const LONGEST: usize = 8192;
 
 /// The configuration `text` with `line` as the only line of the agent, or without one if the notes have no place for it.
 pub(crate) fn with_line(text: &str, line: Option<&str>) -> String {
-    let admin_text = without_line(text);
-    let added = line.and_then(|line| add_line(&admin_text, line));
-    added.unwrap_or(admin_text)
+    let places = |line: &str| find(line).map(|found| found.place).collect();
+    replace(text, places, line)
+}
+
+/// The configuration `text` with `new` in place of the parts that `places` finds in each line of its notes.
+pub(super) fn replace(
+    text: &str,
+    places: impl Fn(&str) -> Vec<Range<usize>>,
+    new: Option<&str>,
+) -> String {
+    let rest = without(text, places);
+    let added = new.and_then(|line| add_line(&rest, line));
+    added.unwrap_or(rest)
 }
 
 /// The number of lines before the first section, whose notes belong to a snapshot.
@@ -30,23 +42,28 @@ fn is_notes(line: &str) -> bool {
     line.starts_with('#') || line.starts_with("description:")
 }
 
-fn without_line(text: &str) -> String {
+fn without(text: &str, places: impl Fn(&str) -> Vec<Range<usize>>) -> String {
     let lines: Vec<&str> = text.split('\n').collect();
     let (active, sections) = lines.split_at(active_count(&lines));
     let mut kept: Vec<String> = Vec::new();
-    for line in active {
+    let mut numbered = active.iter().enumerate();
+    while let Some((index, line)) = numbered.next() {
         // The admin can have written beside the agent's line.
         let (mut rest, mut from) = (String::new(), 0);
-        for found in find(line).filter(|_| is_notes(line)) {
-            rest += &line[from..found.place.start];
-            from = found.place.end;
+        for place in places(line).into_iter().filter(|_| is_notes(line)) {
+            rest += &line[from..place.start];
+            from = place.end;
         }
         rest += &line[from..];
         if from == 0 || !matches!(rest.trim_end(), "#" | "##" | "description:") {
             kept.push(rest);
-        } else {
-            // The empty line before it is the agent's too.
-            kept.pop_if(|before| before == "#");
+        } else if kept.pop_if(|before| before == "#").is_none() && kept.is_empty() {
+            // The empty line before it is the agent's too, or the one between its two lines at the start of the notes.
+            let is_own =
+                |line: &&str| find(line).next().is_some() || !sentence::places(line).is_empty();
+            if matches!(&active[index + 1..], ["#", next, ..] if is_own(next)) {
+                numbered.next();
+            }
         }
     }
     kept.extend(sections.iter().map(ToString::to_string));

@@ -71,6 +71,16 @@ impl OwnedConfig {
         base
     }
 
+    /// The part of the configured memory that `prepare` has added for the ceiling. It is unknown while another size is pending.
+    pub fn overhead(&self, files: &impl SharedFiles) -> Option<Mib> {
+        let mut options = self.configured;
+        options.before_prepare = self.before_prepare(files, &options).ok()?;
+        let overhead = options
+            .most_memory()
+            .saturating_sub(options.unprepared().most_memory());
+        (overhead > Mib::ZERO && !self.config.is_pending("balloon")).then_some(overhead)
+    }
+
     /// The admin's size, to which percentages refer, and the ceiling that the VM has with `settings`.
     pub(super) fn sizes_with(
         &self,

@@ -3,8 +3,9 @@
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, Sender};
-use std::sync::{Arc, Mutex};
+use std::sync::mpsc::{Receiver, Sender, SyncSender, channel};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 use crate::LEDGER_FILE;
 use crate::pressure_events::{self, Unwritten};
@@ -23,19 +24,35 @@ const TOGETHER: usize = 5;
 /// after its last request, the program has stopped.
 const READS_FOR: i64 = 10;
 
-/// The minute of the last request for samples. The API sets it, and the thread reads it.
+/// The longest time for which a request waits for the minutes that are not written yet.
+const WRITTEN_WITHIN: Duration = Duration::from_secs(1);
+
+/// The last request for samples. The API sets it, and the thread reads it.
 #[derive(Debug, Clone, Default)]
-pub struct LastRead(Arc<AtomicI64>);
+pub struct LastRead {
+    minute: Arc<AtomicI64>,
+    /// The queue of the thread, which ends when the recorder drops it.
+    pub(super) entries: Weak<SyncSender<Entry>>,
+}
 
 impl LastRead {
-    /// Notes a request for samples at `now`.
+    /// Notes a request for samples at `now`. The first one after a pause blocks until the waiting minutes are written.
     pub fn mark_read(&self, now: Moment) {
-        self.0.store(now.minute(), Ordering::Relaxed);
+        let last = self.minute.swap(now.minute(), Ordering::Relaxed);
+        if (now.minute() - last).abs() < READS_FOR {
+            return;
+        }
+        let (done, written) = channel();
+        let entries = self.entries.upgrade();
+        if entries.is_some_and(|entries| entries.try_send(Entry::Request(done)).is_ok()) {
+            // Without the write, the answer only lacks a few minutes.
+            let _ = written.recv_timeout(WRITTEN_WITHIN);
+        }
     }
 
     /// Whether a program reads the samples in the minute that begins at `seconds` since 1970.
     fn is_recent(&self, seconds: i64) -> bool {
-        (seconds / 60 - self.0.load(Ordering::Relaxed)).abs() <= READS_FOR
+        (seconds / 60 - self.minute.load(Ordering::Relaxed)).abs() <= READS_FOR
     }
 }
 
@@ -48,6 +65,8 @@ pub(super) enum Entry {
     Page(Page),
     /// Pressure events wait in [`Writer::pressure_events`].
     PressureEvents,
+    /// A request for samples, which waits until the sender is dropped.
+    Request(Sender<()>),
 }
 
 /// The state of the thread.
@@ -99,6 +118,7 @@ impl Writer {
         let mut fails = false;
         let mut capacity = Mib::ZERO;
         for entry in inbox {
+            let mut _request = None;
             match entry {
                 Entry::Minute(batch, most) => {
                     if self.minutes.len() == WAITING {
@@ -110,6 +130,7 @@ impl Writer {
                 }
                 Entry::Page(page) => self.page = Some(page.with_previous_page(self.page.take())),
                 Entry::PressureEvents => {}
+                Entry::Request(done) => _request = Some(done),
             }
             if !self.is_due() {
                 continue;

@@ -6,7 +6,7 @@ use super::{counted, span};
 use crate::failover::FailoverRisk;
 use crate::{
     Command, CommandOutcome, CommandRecord, Day, Event, EventKind, GuestKind, Problem, ProblemEnd,
-    SizeOption, VmRef,
+    SizeOption, VmId, VmRef,
 };
 
 impl fmt::Display for VmRef {
@@ -27,7 +27,7 @@ impl fmt::Display for Event {
             write!(f, "{vm}: ")?;
         }
         let kind = self.vm.as_ref().map(|vm| vm.kind).unwrap_or_default();
-        self.kind.sentence(kind).fmt(f)
+        Sentence(&self.kind, kind, self.vm.as_ref().map(|vm| vm.id)).fmt(f)
     }
 }
 
@@ -66,16 +66,18 @@ impl EventKind {
 
     /// The sentence of the event, without the name of its guest, which is of this `kind`.
     pub fn sentence(&self, kind: GuestKind) -> impl fmt::Display {
-        Sentence(self, kind)
+        Sentence(self, kind, None)
     }
 }
 
-/// An event, and the kind of its guest.
-struct Sentence<'a>(&'a EventKind, GuestKind);
+/// An event, the kind of its guest, and the VMID for the commands in the sentence.
+struct Sentence<'a>(&'a EventKind, GuestKind, Option<VmId>);
 
 impl fmt::Display for Sentence<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let guest = self.1.noun();
+        let vmid = self.2.map_or("VMID".to_owned(), |vm| vm.to_string());
+        let release = format!("`vm-autoscale release {vmid}`");
         match self.0 {
             // Changes and their obstacles.
             EventKind::Changed(done) => done.fmt(f),
@@ -112,7 +114,7 @@ impl fmt::Display for Sentence<'_> {
             EventKind::BaselineStored { what } => {
                 write!(
                     f,
-                    "now managed; settings before: {what}; `vm-autoscale release` restores them"
+                    "stored the options before the first change: {what}; {release} restores them"
                 )
             }
             EventKind::ByHand {
@@ -140,12 +142,12 @@ impl fmt::Display for Sentence<'_> {
                         "the agent had set {to} earlier, so the configured size of that time still applies"
                     );
                 }
-                write!(f, "`vm-autoscale release` restores {to} from now on{limit}")
+                write!(f, "{release} restores {to} from now on{limit}")
             }
             EventKind::Released { what } => write!(f, "no longer managed; settings now: {what}"),
             EventKind::Deselected { original } => write!(
                 f,
-                "no longer opted in, but the {guest} keeps the sizes that the agent set; `vm-autoscale release` restores {original}"
+                "no longer opted in, but the {guest} keeps the sizes that the agent set; {release} restores {original}"
             ),
 
             // Commands and the configuration.
@@ -185,16 +187,15 @@ impl fmt::Display for Sentence<'_> {
 /// The end of a sentence about a new value of `option`, if the value is also a built-in limit.
 fn default_limit(option: SizeOption, guest: &str) -> String {
     match option {
-        SizeOption::Balloon => {
-            format!(", and unless you set a minimum, the {guest} keeps at least this much")
-        }
         SizeOption::Memory => {
             format!(", and unless you set a maximum, the {guest} gets at most this much")
         }
         SizeOption::Cores => {
             format!(", and unless you set a maximum, the {guest} gets at most this many")
         }
-        SizeOption::Vcpus | SizeOption::Cpulimit | SizeOption::Shares => String::new(),
+        SizeOption::Vcpus | SizeOption::Cpulimit | SizeOption::Balloon | SizeOption::Shares => {
+            String::new()
+        }
     }
 }
 

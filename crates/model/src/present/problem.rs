@@ -208,6 +208,11 @@ impl Verdict {
             return "the node has no more capacity".to_owned();
         }
         let need = assessed.map(|guest| guest.resource(self.resource));
+        if need.is_some_and(|need| need.ceiling_is_pending)
+            && (is_at_ceiling || !matches!(self.reason, Reason::AtMax { .. }))
+        {
+            return format!("`qm reboot {}` lets it grow", self.vm);
+        }
         if let Some(need) = need.filter(|need| need.cannot_grow) {
             let (command, shows) = match need.advised {
                 Some(_) => ("rightsize", "a larger fixed size"),
@@ -228,7 +233,12 @@ impl Verdict {
                 let maximum = maximum.filter(is_higher);
                 grow_command(kind, self.vm, maximum.as_slice())
             });
-        format!("`{command}` lets it grow")
+        let cache = if need.is_some_and(|need| need.may_be_cache) {
+            "; a cache in the guest, such as the ZFS ARC, fills any size, so limit that first"
+        } else {
+            ""
+        };
+        format!("`{command}` lets it grow{cache}")
     }
 }
 

@@ -160,7 +160,7 @@ impl Reason {
             }
             Self::ReclaimedForNode { enough, cause: Some(cause) } => format!("needs no more than {enough} now; the agent reclaims {} because {cause}", enough.resource()),
             Self::ReclaimedForNode { enough, cause: None } => format!("needs no more than {enough} now; the agent reclaims {} for the node", enough.resource()),
-            Self::GetsBack { original } => format!("the node has free capacity, so the agent returns {}, up to the configured size of {original}", original.resource()),
+            Self::GetsBack { original } => format!("the node has free capacity, so the agent returns {}, up to the configured size", original.resource()),
             Self::Deflated => "the guest ran out of memory and took some from its balloon".to_owned(),
             Self::BelowThreshold { usage, low } => {
                 format!("usage {usage} is below the threshold of {low}")

@@ -22,10 +22,20 @@ impl ScalingRange {
         };
         let prepare = format!("`vm-autoscale manage {vm} --prepare`");
         match gap {
-            Gap::NotPrepared { then } => format!(
-                "{reach}. Run {prepare} or set `prepare: true`, then power-cycle the VM{}.",
-                gain(*then)
-            ),
+            Gap::NotPrepared {
+                then,
+                is_prepare_set,
+            } => {
+                let or_key = if *is_prepare_set {
+                    ""
+                } else {
+                    " or set `prepare: true`"
+                };
+                format!(
+                    "{reach}. Run {prepare}{or_key}, then power-cycle the VM{}.",
+                    gain(*then)
+                )
+            }
             Gap::PreparationDue => {
                 format!("{reach}. The running agent prepares the VM as soon as it may change it.")
             }
@@ -72,6 +82,17 @@ impl ScalingRange {
         }
     }
 
+    /// The lines of both resources as one. It names a power cycle only once.
+    pub fn joined(memory: &Self, cpu: &Self) -> String {
+        let waits =
+            |range: &Self| matches!(range.gap, Some(Gap::PowerCycle { then }) if then >= range.max);
+        if waits(memory) && waits(cpu) {
+            format!("{}. {}", memory.shortfall(), cpu.text)
+        } else {
+            format!("{} {}", memory.text, cpu.text)
+        }
+    }
+
     /// `memory can reach 2 of the 16 GiB that you allow`
     fn shortfall(&self) -> String {
         let resource = self.resource;
@@ -115,6 +136,13 @@ impl ScalingRange {
             format!(", and shrinks to {least} only if the node is low on memory")
         }
     }
+}
+
+/// The line for a released guest that `select.vms` has, which continues its name.
+pub fn stays_released(vm: VmId) -> String {
+    format!(
+        "keeps its size although `select.vms` has it, because it was released. Run `vm-autoscale manage {vm}` to scale it again."
+    )
 }
 
 impl AmbiguousLimit {

@@ -95,6 +95,20 @@ impl ResourceNeed {
     pub fn is_starved(&self) -> bool {
         self.verdict == SizeVerdict::Starved
     }
+
+    /// Whether the agent has grown the guest, and `size` is only what the guest has now.
+    pub fn fits_grown(&self) -> bool {
+        !self.is_starved()
+            && self.size == self.has
+            && self.configured.is_some()
+            && self.has > self.configured
+    }
+
+    /// `size` for a screen, which shows the configured size without its overhead.
+    pub fn shown(&self, size: f64) -> f64 {
+        let overhead = self.overhead.filter(|_| Some(size) == self.configured);
+        size - overhead.unwrap_or(0.0)
+    }
 }
 
 impl GuestNeed {
@@ -134,6 +148,12 @@ impl GuestNeed {
                 .map(|size| resource.amount(size))
         };
         let maximums = Vec::from_iter(Resource::ALL.into_iter().filter_map(higher));
+        let mut wanting = [&self.cpu, &self.memory]
+            .into_iter()
+            .filter(|need| need.grow_to.is_some());
+        if maximums.is_empty() && wanting.all(|need| need.ceiling_is_pending) {
+            return Some(format!("qm reboot {}", self.vmid));
+        }
         Some(grow_command(self.kind, self.vmid, &maximums))
     }
 }

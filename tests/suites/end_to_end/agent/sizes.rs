@@ -195,11 +195,12 @@ fn memory_follows_need_and_the_takeover_is_reported_once() {
         node.vm(101).available_mib > 100.0
     });
     assert_eq!(node.vm(101).oom_kills, 0);
-    daemon.says("now managed");
+    daemon.says("stored the options");
     eventually("the file follows", || node.conf(101).contains("shares: 0"));
     let log = log_of(&node, daemon);
     assert_eq!(
-        log.matches("now managed; settings before: ").count(),
+        log.matches("stored the options before the first change: ")
+            .count(),
         1,
         "{log}"
     );

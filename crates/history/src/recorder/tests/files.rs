@@ -240,3 +240,19 @@ fn a_hundred_vms_cost_at_most_30_mb_of_writes_a_day() {
     // Their learned state adds 20 MB (`daemon::store`).
     assert!((5..=30).contains(&a_day), "{a_day} MB");
 }
+
+#[test]
+fn a_request_for_samples_ends_after_the_waiting_minutes_are_written() {
+    let (_dir, path) = file();
+    let mut writer = Writer::new(path.clone());
+    writer.last_read.mark_read(Moment::from_minute(60));
+    writer.minutes.push_back(minute(3600, 1));
+    let ((entries, inbox), (reports, _news), (done, written)) = (channel(), channel(), channel());
+    std::thread::scope(|scope| {
+        scope.spawn(move || writer.write_all(&inbox, &reports));
+        entries.send(Entry::Request(done)).unwrap();
+        assert!(written.recv().is_err());
+        assert!(path.exists());
+        drop(entries);
+    });
+}
