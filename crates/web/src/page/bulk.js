@@ -4,7 +4,7 @@
 import {html, useEffect, useState} from './preact.js';
 import {openBatch, send} from './batch.js';
 import {Choice, Loading} from './controls.js';
-import {NAMES, RESOURCES, UNITS} from './data.js';
+import {NAMES, RESOURCES, UNITS, configuredSize} from './data.js';
 import {ask} from './live.js';
 import {Failure, amount, sentence} from './show.js';
 import {GROW, SET_SIZE, UNDO_SIZE, isTight, release} from './sizing.js';
@@ -69,7 +69,7 @@ const ACTIONS = {
     </label>`,
     preview(guest, input) {
       const changes = RESOURCES.filter((name) => guest[name].configured !== guest[name].has).map(
-        (name) => `${NAMES[name]} ${amount(UNITS[name], guest[name].has)} → ${amount(UNITS[name], guest[name].configured)}`,
+        (name) => `${NAMES[name]} ${amount(UNITS[name], guest[name].has)} → ${amount(UNITS[name], configuredSize(guest, name))}`,
       );
       const run = () => release(guest, Boolean(input.unprepare) && ACTIONS.prepare.suits(guest));
       return {kind: 'info', text: sentence(changes.join(', ') || 'keeps its size'), run};

@@ -3,7 +3,7 @@
 
 import {useMemo, useRef} from './preact.js';
 import {useData, useNow} from './live.js';
-/** @import {Guest, Overview, Schemas, Session, View} from './types.js' */
+/** @import {Guest, Overview, Resource, Schemas, Session, View} from './types.js' */
 
 /** The interval at which an overview is loaded again, in milliseconds. The agent reads every guest for it. */
 const OVERVIEW_EVERY = 300000;
@@ -126,17 +126,42 @@ export function guestOf(need, state, at) {
   if (!state) return need;
   const guest = {...need, state, pending: state.pending};
   for (const resource of RESOURCES) {
-    const {last, allocation} = state[resource];
+    const {last, allocation, need: now} = state[resource];
     const isStarved = state.starved?.includes(resource);
-    guest[resource] = {...need[resource], has: allocation ?? need[resource].has, verdict: isStarved ? 'starved' : need[resource].verdict};
+    guest[resource] = {...withNeed(need[resource], now ?? 0), has: allocation ?? need[resource].has};
+    if (isStarved) guest[resource].verdict = 'starved';
     if (last?.outcome !== 'applied') continue;
     if (last.read_back_at > (guest.last?.at ?? '')) guest.last = {...last.change, vmid: need.vmid, at: last.read_back_at};
     const isServed = need[resource].verdict === 'starved' && !isStarved && at && last.read_back_at > at;
     if (isServed) guest[resource] = {...guest[resource], verdict: 'fits', advised: null, grow_to: null, signs: []};
   }
   if (RESOURCES.some((resource) => guest[resource].verdict === 'starved')) guest.verdict = 'starved';
-  else if (guest.verdict === 'starved') guest.verdict = guest.memory.verdict;
+  else if (!RESOURCES.some((resource) => guest[resource].verdict === guest.verdict)) guest.verdict = guest.memory.verdict;
   return guest;
+}
+
+/** A guest that needs this many cores now is not idle, as in the report. */
+const BUSY_CORES = 0.5;
+
+/** One resource of the report, with a newer reading of its need. @param {Guest['cpu']} assessed @param {number} now @returns {Guest['cpu']} */
+function withNeed(assessed, now) {
+  const {verdict, peak, size} = assessed;
+  const raised = {...assessed, peak: peak == null ? peak : Math.max(peak, now)};
+  const isOutdated = verdict === 'idle' ? now >= BUSY_CORES : verdict === 'oversized' && now > (size ?? Infinity);
+  return isOutdated ? {...raised, verdict: 'fits', advised: null, no_advice: null} : raised;
+}
+
+/** The admin's size, without the overhead of a ceiling. @param {Guest} guest @param {Resource} resource */
+export function configuredSize(guest, resource) {
+  const {configured, overhead} = guest[resource];
+  const full = (resource === 'memory' && guest.state?.owners_memory) || configured;
+  return full == null ? full : full - (overhead ?? 0);
+}
+
+/** The present size. A guest that has its configured size has the admin's number. @param {Guest} guest @param {Resource} resource */
+export function shownSize(guest, resource) {
+  const {has, configured} = guest[resource];
+  return has === configured ? configuredSize(guest, resource) : has;
 }
 
 export const RESOURCES = /** @type {const} */ (['cpu', 'memory']);

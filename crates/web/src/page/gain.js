@@ -4,6 +4,7 @@
 import {html, useLayoutEffect, useMemo, useRef, useState} from './preact.js';
 import {day} from './advice.js';
 import {POWERS, colour, enlarged, hours, useScheme} from './chart.js';
+import {configuredSize} from './data.js';
 import {amount, clock} from './show.js';
 /** @import {Guest, Overview} from './types.js' */
 /** @typedef {{overview: Overview, guests: Guest[]}} Node */
@@ -18,7 +19,7 @@ export function figures(nodes) {
   const guests = nodes.flatMap(running);
   return {
     physical: sum(nodes, ({overview}) => overview.physical_mib) || undefined,
-    configured: sum(guests, ({memory}) => memory.configured),
+    configured: sum(guests, (guest) => configuredSize(guest, 'memory')),
     given: sum(guests, ({memory}) => memory.has),
     needed: sum(guests, ({memory}) => memory.now ?? memory.peak ?? memory.has),
     taken: sum(guests, ({managed, memory: {configured, has}}) => (managed && configured && has ? Math.max(0, configured - has) : 0)),

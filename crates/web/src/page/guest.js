@@ -4,6 +4,7 @@ import {html, useMemo, useState} from './preact.js';
 import {now, useData} from './live.js';
 import {Chart} from './chart.js';
 import {Hints, Order, resourceOf} from './actions.js';
+import {useLatest} from './latest.js';
 import {OfGuest} from './ledger.js';
 import {Limits} from './limits.js';
 import {Older} from './pages.js';
@@ -100,12 +101,13 @@ export function Timeline({vm, query, news, minute}) {
     ${shown?.missing?.filter(({no_agent}) => !no_agent).map(({node, why}) => html`<p class="soft" role="status" key=${node}>The data from ${node} is missing (${why}).</p>`)}
     ${events?.length == MARKS && html`<p class="soft" role="status">Only the last ${MARKS} events of this time have marks.</p>`}
     ${['cpu', 'memory'].map(
-      (resource) => html`<${Resource} key=${resource} ...${{vm, resource, times, events, onZoom}} series=${shown?.[resource]} trend=${trends?.[resource]} />`,
+      (resource) => html`<${Resource} key=${resource} ...${{vm, resource, events, onZoom}} storedTimes=${times} stored=${shown?.[resource]} endsNow=${!zoom} trend=${trends?.[resource]} />`,
     )}`;
 }
 
-function Resource({vm, resource, times, series, events, trend, onZoom}) {
+function Resource({vm, resource, storedTimes, stored, endsNow, events, trend, onZoom}) {
   const of = vm[resource];
+  const {times, series} = useLatest(storedTimes, stored, endsNow, of);
   const label = resource == 'cpu' ? 'CPU' : 'Memory';
   const marks = useMemo(() => events?.filter((event) => concerns(event, resource)), [events]);
   const isEmpty = !marks?.length && series && [...series.need, ...series.has].every((value) => value == null);

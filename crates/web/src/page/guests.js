@@ -5,7 +5,7 @@ import {html, useLayoutEffect, useRef, useState} from './preact.js';
 import {RecommendedSize} from './advice.js';
 import {Actions} from './bulk.js';
 import {Choice, SortHeading, useQuery} from './controls.js';
-import {NAMES, RESOURCES, UNITS} from './data.js';
+import {NAMES, RESOURCES, UNITS, shownSize} from './data.js';
 import {now} from './live.js';
 import {amount, named, sentence, size, span, tagged} from './show.js';
 import {VERDICTS, Verdict, shownVerdict} from './verdicts.js';
@@ -133,7 +133,7 @@ function Row({guest, index, isCluster, isPicked, toggle}) {
       ${guest.kind === 'lxc' && html` <abbr class="tag" title="container">CT</abbr>`}
     </th>
     <td class="by-verdict"><${Verdict} guest=${guest} /></td>
-    ${RESOURCES.map((resource) => html`<td class=${`by-${resource}`}><${Sizes} resource=${resource} need=${guest[resource]} /></td>`)}
+    ${RESOURCES.map((resource) => html`<td class=${`by-${resource}`}><${Sizes} resource=${resource} need=${{...guest[resource], has: shownSize(guest, resource)}} /></td>`)}
     <td class="advice"><${RecommendedSize} guest=${guest} /></td>
     <td class="by-waste">${guest.freed_mib > 0 && amount('MiB', guest.freed_mib)}</td>
     <td class="agent"><${Agent} guest=${guest} /></td>

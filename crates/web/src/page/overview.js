@@ -1,5 +1,5 @@
 // @ts-check
-// The start page: what needs a person, what the node gains, and all guests.
+// The start page: what needs a person, what the node gains, the managed guests, and all guests.
 
 import {html} from './preact.js';
 import {Attention} from './attention.js';
@@ -7,6 +7,7 @@ import {Loading} from './controls.js';
 import {counted, useOverview} from './data.js';
 import {Gain} from './gain.js';
 import {Guests} from './guests.js';
+import {Ranges} from './ranges.js';
 import {Recommendations} from './recommendations.js';
 import {Failure} from './show.js';
 import {Verdicts} from './verdicts.js';
@@ -30,6 +31,6 @@ export function Overview({live, session}) {
         ${overview ? html`<${Gain} nodes=${[{overview, guests}]} more=${overview.more_guests} />` : !problem && html`<${Loading} what="Measuring all guests" />`}
       </section>
     </div>
-    ${guests && html`<${Guests} guests=${guests} />`}
+    ${guests && html`<${Ranges} guests=${guests} /><${Guests} guests=${guests} />`}
     ${overview?.report.notes.map((note) => html`<p class="soft" key=${note}>${note}</p>`)}`;
 }

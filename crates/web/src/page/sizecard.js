@@ -4,7 +4,8 @@
 import {html} from './preact.js';
 import {findings} from './advice.js';
 import {Actions} from './bulk.js';
-import {NAMES, RESOURCES, UNITS} from './data.js';
+import {NAMES, RESOURCES, UNITS, configuredSize, shownSize} from './data.js';
+import {RangeBar} from './ranges.js';
 import {Command, TextWithCommands, amount, sentence} from './show.js';
 /** @import {Guest, Resource, Schemas} from './types.js' */
 
@@ -32,8 +33,8 @@ function cause({state, managed, rightsized}, resource, excess) {
 
 /** @param {{guest: Guest, resource: Resource}} props */
 function PresentSize({guest, resource}) {
-  const {has, verdict} = guest[resource];
-  const configured = (resource === 'memory' && guest.state?.owners_memory) || guest[resource].configured;
+  const {verdict} = guest[resource];
+  const [has, configured] = [shownSize(guest, resource), configuredSize(guest, resource)];
   if (has == null || configured == null || verdict === 'stopped') return null;
   const [now, full] = [has, configured].map((size) => amount(UNITS[resource], size));
   if (now === full) return html`<div><strong>Has its full configured size of ${full}.</strong></div>`;
@@ -57,6 +58,7 @@ export function SizeCard({guest, heading, only}) {
     <dl class="findings">
       ${RESOURCES.map((resource) => html`<dt>${sentence(NAMES[resource])} <span class="verdict ${guest[resource].verdict}">${guest[resource].verdict}</span></dt>
         <dd>
+          ${guest.state && html`<${RangeBar} guest=${guest} resource=${resource} />`}
           <${Range} range=${guest.state?.ranges?.find((range) => range.resource === resource)} />
           <${PresentSize} guest=${guest} resource=${resource} />
           ${guest[resource].advised && html`<strong>Recommended: ${amount(UNITS[resource], guest[resource].advised)}. </strong>`}

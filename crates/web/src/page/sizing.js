@@ -4,7 +4,7 @@
 import {html} from './preact.js';
 import {days, noAdvice} from './advice.js';
 import {send} from './batch.js';
-import {NAMES, RESOURCES, UNITS} from './data.js';
+import {NAMES, RESOURCES, UNITS, configuredSize} from './data.js';
 import {amount, sentence} from './show.js';
 /** @import {Action, Input, Step} from './batch.js' */
 /** @import {FieldEvent, Guest, Resource, Schemas} from './types.js' */
@@ -78,7 +78,7 @@ const FIELDS = {cpu: {unit: 'cores', size: 1, factor: 2}, memory: {unit: 'GiB', 
 /** The text in the field for a maximum. An empty one keeps the present maximum. @param {Guest} guest @param {Resource} resource @param {Input} input */
 function maximum(guest, resource, input) {
   const {size, factor} = FIELDS[resource];
-  const proposed = isTight(guest) ? guest[resource].grow_to : (guest[resource].configured ?? 0) * factor;
+  const proposed = isTight(guest) ? guest[resource].grow_to : (configuredSize(guest, resource) ?? 0) * factor;
   return input[resource] ?? (proposed && proposed > (guest[resource].maximum ?? guest.state?.[resource].max ?? 0) ? String(proposed / size) : '');
 }
 

@@ -9,6 +9,7 @@ mod overview;
 mod past;
 mod play;
 mod proxy;
+mod rise;
 mod scenarios;
 mod site;
 mod timeline;
