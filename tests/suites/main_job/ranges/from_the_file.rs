@@ -20,8 +20,13 @@ fn the_file_a_reload_and_one_reboot_are_enough_and_one_command_undoes_them() {
     let available = node.vm(101).available_mib;
     let daemon = start(&node, "");
     reload(&node, &daemon, FILE);
-    daemon
-        .says("WARN VM 101: memory can reach 2 of the 16 GiB that you allow. Run `qm reboot 101`.");
+    daemon.says(
+        "WARN VM 101: memory can reach 2 of the 16 GiB that you allow. CPU can reach 2 of the 8 cores that you allow. Run `qm reboot 101`.",
+    );
+    assert!(
+        node.conf(101)
+            .starts_with("#vm-autoscale has prepared this VM to grow from 2 cores and 2 GiB up to")
+    );
     daemon.says("VM 101: The guest agent brings new vCPUs online");
     qm(&node, "reboot 101");
     daemon.says("INFO VM 101: memory can reach the 16 GiB that you allow.");
@@ -29,6 +34,14 @@ fn the_file_a_reload_and_one_reboot_are_enough_and_one_command_undoes_them() {
         node.vm(101).balloon_mib == node.vm(101).balloon_target_mib
     });
     assert!(node.vm(101).available_mib >= available);
+    assert_eq!(
+        daemon.log().matches(" VM 101").count(),
+        4,
+        "{}",
+        daemon.log()
+    );
+    let explained = run(&node, "explain 101").stdout;
+    assert!(explained.contains("its configured 2 GiB"), "{explained}");
 
     node.set_load(101, |load| {
         load.cpu = 12.0.into();
@@ -52,6 +65,14 @@ fn the_file_a_reload_and_one_reboot_are_enough_and_one_command_undoes_them() {
     );
     qm(&node, "reboot 101");
     assert_eq!(node.conf(101), original);
+
+    daemon.says("INFO VM 101 keeps its size although `select.vms` has it");
+    for command in ["status", "doctor", "check-config"] {
+        eventually(&format!("{command} names the released VM"), || {
+            let shown = run(&node, command);
+            (shown.stdout + &shown.stderr).contains("vm-autoscale manage 101")
+        });
+    }
 }
 
 #[test]
@@ -100,7 +121,7 @@ fn the_agent_waits_for_its_mode_a_pause_a_lock_and_quorum() {
         await_ticks(&daemon);
         assert_eq!(preparations(&node), 0, "{}", daemon.log());
     };
-    await_line(&daemon, 101, "manage 101 --prepare");
+    await_line(&daemon, 101, "manage 101 --prepare`, then");
     stays_unprepared();
 
     run(&node, "pause").succeeded();
@@ -166,4 +187,40 @@ fn memory_is_prepared_when_the_driver_of_an_unknown_system_reports() {
         101,
         "memory can reach 4 of the 16 GiB that you allow. Run `qm reboot 101`",
     );
+}
+
+#[test]
+fn a_starved_vm_that_waits_for_its_power_cycle_is_not_told_to_prepare_again() {
+    let node = large_node([Vm::stock(101).cpu(8.0)]);
+    let daemon = start(&node, FILE);
+    await_line(&daemon, 101, "qm reboot 101");
+    eventually("the report names the power cycle", || {
+        let text = run(&node, "report 101").stdout;
+        text.contains("\n  qm reboot 101") && !text.contains("--prepare")
+    });
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn a_power_cycle_that_would_leave_a_grown_vm_below_its_need_has_a_warning() {
+    let node = large_node([Vm::stock(101).memory(2048)]);
+    let daemon = start(&node, FILE);
+    await_line(&daemon, 101, "qm reboot 101");
+    qm(&node, "reboot 101");
+    await_line(&daemon, 101, "memory can reach the 16 GiB");
+    eventually("the guest needs more than its size", || {
+        let vm = node.vm(101);
+        node.set_load(101, |load| {
+            load.memory_mib = (vm.total_mib - 300.0).min(3000.0).into()
+        });
+        vm.total_mib > 3300.0
+    });
+    qm(&node, "set 101 --memory 2048 --balloon 0");
+    for command in ["status", "doctor 101"] {
+        eventually(&format!("{command} has the warning"), || {
+            run(&node, command)
+                .stdout
+                .contains("and has only 2 GiB after its next power cycle")
+        });
+    }
 }

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "what fails here fails the test")]
 
+mod administration;
 mod from_the_file;
 mod kinds;
 mod lines;

@@ -57,3 +57,50 @@ fn ignored_vcpus_are_taken_back_and_a_cpu_limit_helps() {
     eventually("the guest uses more", || node.vm(101).cpu_used > 5.0);
     await_line(&daemon, 101, "CPU can reach the 8 cores that you allow.");
 }
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn only_guests_that_bring_vcpus_back_go_below_their_configured_ones() {
+    let idle = |id| {
+        Vm::stock(id)
+            .cores(8)
+            .vcpus(4)
+            .set("hotplug", "cpu")
+            .cpu(0.05)
+    };
+    let node = large_node([
+        idle(101).without("agent"),
+        // The test needs one of the configured vCPUs of this guest.
+        idle(102).without("agent").cores(4),
+        idle(103),
+        idle(104)
+            .without("agent")
+            .guest(|guest| guest.onlines_vcpus = true),
+    ]);
+    let config = "\
+select: {vms: [101-104]}
+profiles:
+  default: {watch_first: 0s, cooldown: {up: 1s, down: 1s}, policy: threshold, threshold: {stabilization: {down: 0s}}}
+";
+    let daemon = start(&node, config);
+    for id in [103, 104] {
+        eventually("the guest shrinks", || node.vm(id).vcpus == 1);
+    }
+    for (id, least) in [(101, 4), (102, 3)] {
+        await_line(
+            &daemon,
+            id,
+            "the guest leaves new vCPUs offline, so the agent takes none away",
+        );
+        assert_eq!(node.vm(id).vcpus_online, least, "{}", daemon.log());
+    }
+
+    node.set_load(103, |load| load.cpu = 4.0.into());
+    eventually("the guest agent brings the vCPUs back", || {
+        node.vm(103).vcpus_online >= 4
+    });
+    qm(&node, "shutdown 104");
+    eventually("the VM is to boot with its vCPUs", || {
+        node.conf(104).contains("vcpus: 4\n")
+    });
+}
