@@ -208,7 +208,7 @@ fn root_pauses_the_node_mends_the_configuration_and_sees_the_agent_restart() {
     eventually("the node is resumed", || !browser.text().contains("Paused"));
     browser.go(&format!("{}#/vm/200", site.url()));
     // The events of a guest's own page do not repeat its name.
-    browser.says("Now managed; settings before");
+    browser.says("Stored the options before the first change");
 
     browser.go(&format!("{}#/config", site.url()));
     browser.says("Active settings");

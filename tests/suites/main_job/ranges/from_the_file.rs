@@ -208,6 +208,10 @@ fn a_power_cycle_that_would_leave_a_grown_vm_below_its_need_has_a_warning() {
     await_line(&daemon, 101, "qm reboot 101");
     qm(&node, "reboot 101");
     await_line(&daemon, 101, "memory can reach the 16 GiB");
+    eventually("the balloon is full", || {
+        let vm = node.vm(101);
+        !vm.booting && vm.total_mib < 3000.0 && vm.balloon_mib == vm.balloon_target_mib
+    });
     eventually("the guest needs more than its size", || {
         let vm = node.vm(101);
         node.set_load(101, |load| {
