@@ -46,7 +46,7 @@ struct Visits {
     is_explicit: bool,
     /// Whether the agent's last plug was a test.
     is_tested: bool,
-    /// The plugged vCPUs at the last tick.
+    /// The plugged vCPUs at the last tick at which the guest could be visited.
     vcpus: Option<u32>,
     /// Whether a failure is in the journal.
     has_failed: bool,
@@ -93,15 +93,15 @@ impl Onliner {
                 (vm.cpu.idle > 0).then_some(Resource::Cpu),
             ];
             // It takes a while until a vCPU that an admin has plugged counts as offline.
-            let vcpus = vm.cpu.vcpus.get();
-            let has_more = std::mem::replace(&mut visits.vcpus, vcpus)
-                .is_some_and(|earlier| vcpus > Some(earlier));
-            if is_free
-                && has_more
-                && !vm.cpu.is_booting
-                && !vm.set_by_agent.contains(&Method::Vcpus)
-                && is_auto()
-            {
+            // A reading counts only when a visit can follow it, so that no plug is missed.
+            let vcpus = vm.cpu.vcpus.get().filter(|_| is_free && !vm.cpu.is_booting);
+            let has_more = vcpus.is_some_and(|vcpus| {
+                visits
+                    .vcpus
+                    .replace(vcpus)
+                    .is_some_and(|earlier| vcpus > earlier)
+            });
+            if has_more && !vm.set_by_agent.contains(&Method::Vcpus) && is_auto() {
                 let steps = AFTER_PLUG.map(|pause| (pause, Resource::Cpu));
                 tokio::spawn(self.clone().visit(vm.id, steps.into()));
             }
