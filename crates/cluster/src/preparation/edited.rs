@@ -182,7 +182,7 @@ impl<'a> Comparison<'a> {
         });
         let snapshots = || VmConfig::at_snapshots(&self.guest.text);
         // A value of the snapshot counts as the agent's if the VM had it before the rollback too.
-        let in_file = ceiling_and_size(&self.guest.config.next(), self.resource);
+        let in_file = ceiling_and_size(self.guest.config.next(), self.resource);
         let is_snapshot = |_: &(u64, u64)| {
             snapshots()
                 .iter()
