@@ -12,7 +12,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use vm_autoscale_model::{
-    Amount, Change, ConfiguredOptions, GuestKind, Method, Mib, Moment, SizeOption, SizeValue,
+    Amount, Change, ConfiguredOptions, GuestKind, Method, Mib, Moment, Resource, SizeOption,
+    SizeValue,
 };
 
 use super::edits::Edit;
@@ -36,6 +37,9 @@ pub struct Baseline {
     /// Whether the admin wrote "no CPU limit" as `cpulimit: 0`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     zero_cpulimit: bool,
+    /// The ceilings, in vCPUs or MiB, that the last rollback or restore gave the VM, for as long as it has them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) restored_ceilings: BTreeMap<Resource, u64>,
 }
 
 /// A change of one option. After the change, `from` and `to` both contain the result.
@@ -103,6 +107,7 @@ impl Baseline {
             reach: BTreeMap::new(),
             recent: RecentValues::default(),
             zero_cpulimit: false,
+            restored_ceilings: BTreeMap::new(),
         }
     }
 

@@ -33,6 +33,7 @@ use vm_autoscale_pve::config_file::ConfigLines;
 use vm_autoscale_pve::{VmConfig, start_rules};
 
 pub use edited::SizeEdit;
+pub(super) use edited::ceiling_and_size;
 pub use next_start::{Conflict, NextStart, Repair};
 pub(super) use origin::{Preparations, may_be_copy};
 pub use record::PreparedRange;

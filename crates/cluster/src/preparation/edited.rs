@@ -50,7 +50,7 @@ struct Comparison<'a> {
 }
 
 /// The ceiling of `resource` in `config`, and the size at which the VM is held.
-pub(super) fn ceiling_and_size(config: &VmConfig, resource: Resource) -> (u64, u64) {
+pub(crate) fn ceiling_and_size(config: &VmConfig, resource: Resource) -> (u64, u64) {
     match resource {
         Resource::Cpu => (
             config.max_vcpus().into(),
@@ -180,17 +180,29 @@ impl<'a> Comparison<'a> {
                     .holds_at(self.resource, held, (*size, *ceiling))
             })
         });
-        let snapshots = || VmConfig::at_snapshots(&self.guest.text);
-        // A value of the snapshot counts as the agent's if the VM had it before the rollback too.
-        let in_file = ceiling_and_size(self.guest.config.next(), self.resource);
-        let is_snapshot = |_: &(u64, u64)| {
-            snapshots()
-                .iter()
-                .any(|then| [self.has, in_file].contains(&ceiling_and_size(then, self.resource)))
-        };
+        let is_restored =
+            |_: &(u64, u64)| self.has_restored_ceiling() || self.has_snapshot_values();
         exact
-            .or_else(|| known.next().filter(is_snapshot))
+            .or_else(|| known.next().filter(is_restored))
             .map(|(size, _)| size)
+    }
+
+    /// Whether a rollback or a restore has replaced the ceiling. Unlike the held size, this stays true when the agent scales the VM.
+    fn has_restored_ceiling(&self) -> bool {
+        let baseline = self.guest.baseline.as_ref();
+        let restored = baseline.and_then(|it| it.restored_ceilings.get(&self.resource));
+        restored == Some(&self.has.0) && self.has.0 != self.ceiling
+    }
+
+    /// Whether the VM has the values of a snapshot to which it can have been rolled back.
+    fn has_snapshot_values(&self) -> bool {
+        let config = &self.guest.config;
+        // A value of the snapshot counts as the agent's if the VM had it before the rollback too.
+        let values = [self.has, ceiling_and_size(config.next(), self.resource)];
+        VmConfig::at_snapshots(&self.guest.text)
+            .iter()
+            .filter(|then| then.generation.is_none() || then.generation != config.generation)
+            .any(|then| values.contains(&ceiling_and_size(then, self.resource)))
     }
 
     /// The sizes at which a restored VM can have been held. The baseline is newer than a backup, but the notes come back with it.

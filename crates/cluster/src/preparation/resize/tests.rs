@@ -467,6 +467,40 @@ fn after_a_rollback_the_undo_of_prepare_keeps_the_size_of_the_snapshot() {
 }
 
 #[test]
+fn an_earlier_ceiling_is_a_rollback_only_with_a_new_generation_also_if_the_agent_scales_first() {
+    use Event::{Balloon, PowerCycle, Prepare};
+    let generation = |n: u8| format!("vmgenid: 00000000-0000-4000-8000-00000000000{n}\n");
+    let edit = |files: &Files| {
+        let edit = files.guest().size_edit(files, Resource::Memory, |_| None);
+        edit.unwrap().unwrap()
+    };
+    let resize = |files: &Files, size: u64| {
+        files.qm_set(&[("memory", size.to_string())]);
+        let (guest, ceiling) = (files.guest(), Setting::new("memory", size * 3 / 2));
+        let plan = guest.plan_edit(files, &edit(files), &[ceiling]).unwrap();
+        guest.resize(files, &plan, true).unwrap();
+        files.apply(PowerCycle);
+    };
+    let plain = format!("{PLAIN}{}", generation(1));
+    let files = Files::after(&plain, &[Prepare, PowerCycle, Balloon(3000)]);
+    let snapshot = files.guest().text;
+    resize(&files, 5120);
+
+    let by_hand = files.clone();
+    by_hand.apply(Balloon(3000));
+    let path = config_path(&node(), vm());
+    let with_snapshot = format!("{}[before]\n{snapshot}", by_hand.guest().text);
+    by_hand.replace(&path, &with_snapshot).unwrap();
+    by_hand.qm_set(&[("memory", "6144".to_owned())]);
+    assert_eq!(edit(&by_hand).to, Amount::Memory(Mib(6144)));
+
+    let rolled_back = snapshot.replace(&generation(1), &generation(2));
+    files.replace(&path, &rolled_back).unwrap();
+    files.apply(Balloon(3500));
+    assert_eq!(edit(&files).to, Amount::Memory(Mib(4096)));
+}
+
+#[test]
 fn a_repair_of_shares_during_a_pending_undo_ends_also_after_a_kill_and_in_a_stopped_vm() {
     use Event::{PowerCycle, Prepare, UndoPrepare};
     // A VM keeps its pending values while it is off after a reset of the node.
