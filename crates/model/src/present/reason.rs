@@ -110,7 +110,7 @@ impl Reason {
                 let asks = match why.as_ref() {
                     // This reason names the size itself.
                     Self::AskedByProgram { .. } => String::new(),
-                    _ => format!("; the policy asks for {wanted}"),
+                    _ => format!("; the {guest} would get {wanted}"),
                 };
                 format!("{}{asks}, but {by} allows no more", why.sentence(kind, now))
             }
@@ -427,7 +427,7 @@ mod tests {
             ),
             (
                 Reason::NeedsMore { need: cores(4.0) },
-                "needs 4 cores; the policy asks for 5 cores, but the maximum of 3 cores allows no more",
+                "needs 4 cores; the VM would get 5 cores, but the maximum of 3 cores allows no more",
             ),
         ] {
             let cut = Reason::CutShort {
