@@ -53,7 +53,7 @@ start_node() {
   mkdir -p "/proc/$systemd_pid/root"{"$recordings","$(realpath "$here/../../models/simulated_node")"}
   cp "$recordings"/* "/proc/$systemd_pid/root$recordings"
   inside systemd-run -q --unit=pve-sim /usr/local/bin/pve-sim node --root "$node"
-  eventually "the simulated node is up" test -S "/proc/$systemd_pid/root$node/run/qemu-server/101.qmp"
+  eventually "the simulated node is up" compgen -G "/proc/$systemd_pid/root$node/run/qemu-server/*.qmp"
   inside rmdir "$node/run/vm-autoscale"
   inside ln -s /run/vm-autoscale "$node/run/vm-autoscale"
   # The agent creates the directory, but cannot do that through the link.
@@ -220,6 +220,61 @@ it_restarts_on_upgrade_with_the_edited_configuration_and_its_state() {
   [ -s "$state/history.jsonl" ] && [ -s "$state/memory.json" ]
   says 'check_interval: 2s' <"$root/etc/vm-autoscale/config.yaml"
   conf | says '^vcpus: 8$'
+}
+
+# The value that the simulated node itself has for a field of VM 117.
+guest() {
+  python3 -c 'import json, sys; print(int(json.load(sys.stdin)["vms"]["117"][sys.argv[1]]))' "$1" \
+    <"$root$node/var/lib/pve-sim/truth.json"
+}
+
+# Lets the programs of VM 117 take 100 MiB more, as long as they fit. Succeeds once it has $1 vCPUs and $2 MiB.
+grows_to() {
+  local order=$root$node/var/lib/pve-sim/control/$EPOCHREALTIME
+  used=$((used + 100))
+  [ $((used + 400)) -le "$(guest total_mib)" ] || used=$((used - 100))
+  echo "{\"do\": \"load\", \"vm\": 117, \"load\": {\"cpu\": $1, \"memory_mib\": $used}}" >"$order.new"
+  mv "$order.new" "$order.json"
+  [ "$(guest vcpus_online)" -ge "$1" ] && [ "$(guest balloon_mib)" -ge "$2" ]
+}
+
+# Follows the README's quick start with the package $1, for a stock VM of 2 cores and 4 GiB.
+follow_quick_start() {
+  simulate_node
+  cat >"$root$node/var/lib/pve-sim/scenario.yaml" <<'YAML'
+node: {cpus: 16}
+vms:
+  117:
+    config: "agent: 1\ncores: 2\nmemory: 4096\nname: erp\nostype: l26\n"
+    load: {cpu: 0.1, memory_mib: 600.0}
+YAML
+  used=600
+  boot_systemd
+  start_node
+  inside apt-get install -qy "/packages/$1.deb"
+  awk '/^```yaml/ {inside = 1; next} inside && /^```/ {exit} inside' "$here/../../../README.md" >"$root/etc/vm-autoscale/config.yaml"
+  inside systemctl reload vm-autoscale
+  eventually "the journal asks for a power cycle" journal_says 'qm reboot 117'
+  inside "$node/usr/sbin/qm" reboot 117
+  eventually "the range works" journal_says 'VM 117: memory can reach the 8 GiB'
+}
+
+it_scales_a_vm_from_the_file_of_the_readme() {
+  follow_quick_start new
+  eventually "the guest has its maximums" grows_to 8 8192
+  same "$(guest oom_kills)" 0
+}
+
+it_keeps_a_grown_vm_over_an_upgrade_and_can_undo_its_preparation() {
+  follow_quick_start old
+  eventually "the guest has grown" grows_to 4 5120
+  inside apt-get install -qy /packages/new.deb
+  eventually "the guest has its maximums" grows_to 8 8192
+  same "$(guest oom_kills)" 0
+  inside "$node/usr/sbin/qm" shutdown 117
+  inside vm-autoscale --root "$node" release 117 --undo-prepare
+  inside "$node/usr/sbin/qm" config 117 | grep -E '^(cores|vcpus|memory|balloon|shares|hotplug):' >"$work/options"
+  same "$(cat "$work/options")" $'cores: 2\nmemory: 4096'
 }
 
 it_stays_disabled_or_masked_over_an_upgrade() {
