@@ -103,9 +103,9 @@ impl Page {
     /// Compresses each file once.
     pub(super) fn new() -> Self {
         let ready = |(path, kind, text): &(&'static str, &'static str, &'static [u8])| {
-            let text = match *kind == SCRIPT {
-                true => without_comments(&String::from_utf8_lossy(text)).into(),
-                false => Bytes::from_static(text),
+            let text = match *kind {
+                SCRIPT | STYLE => without_comments(&String::from_utf8_lossy(text)).into(),
+                _ => Bytes::from_static(text),
             };
             let digest = Sha256::digest(&text);
             let tag = digest.iter().take(8).map(|byte| format!("{byte:02x}"));
@@ -147,14 +147,15 @@ impl Page {
     }
 }
 
-/// `script` with empty lines in place of those that are only a comment. The types are comments, and a sixth of the
+/// A script or a style sheet with empty lines in place of those that are only a comment. The types are comments, and a sixth of the
 /// page's weight. The browser's messages keep the line numbers of the source, and a library its `/*!` with the licence.
-fn without_comments(script: &str) -> String {
+fn without_comments(source: &str) -> String {
     let (mut kept, mut in_block) = (String::new(), false);
-    for line in script.lines() {
+    for line in source.lines() {
         let text = line.trim();
         let ends_here = text.find("*/").is_some_and(|at| at + 2 == text.len());
-        let is_block = in_block || text == "/**" || (text.starts_with("/**") && ends_here);
+        let is_one_line = (text.starts_with("/**") || text.starts_with("/* ")) && ends_here;
+        let is_block = in_block || text == "/**" || is_one_line;
         in_block = is_block && !ends_here;
         if !is_block && !text.starts_with("//") {
             kept += line;
