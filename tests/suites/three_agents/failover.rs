@@ -78,7 +78,8 @@ fn a_reduced_vm_gets_its_own_size_after_a_failover_but_not_after_a_live_migratio
             .into_iter()
             .all(|vm| testbed.vcpus(2, vm) == 1 && is_stored(vm))
     });
-    testbed.change_settings(|text| text.replace("{max: 1}", "{max: 16}"));
+    // Without `shrink: always`, a node with free CPU returns the vCPUs to both VMs.
+    testbed.change_settings(|text| text.replace("{max: 1}", "{max: 16}, shrink: always"));
 
     testbed.migrate(101, 0);
     eventually("the migrated VM has a new owner", || {
