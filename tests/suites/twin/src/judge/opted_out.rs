@@ -53,8 +53,7 @@ fn lacks(vm: &Vm<'_>) -> i64 {
         && !vm.config.auto_ballooning().can_lower();
     let has = vm.qemu.as_ref().map(|qemu| qemu.target).or(vm.usable());
     let configured = vm.configured_size.min(vm.next_size());
-    let below_ceiling = vm.preparation.size_below_edited_ceiling();
-    let owed = below_ceiling.map_or(configured, |size| size.min(configured));
+    let owed = (vm.size_until_power_cycle()).map_or(configured, |size| size.min(configured));
     match has {
         Some(has) if is_left_alone => owed - has,
         _ => 0,

@@ -51,8 +51,7 @@ impl Judge {
             let is_ballooned = guest.balloon.is_some() && vm.config.auto_ballooning().can_lower();
             // The agent's balloon can be one MiB below its target.
             let is_small = has + 1 < vm.configured_size.min(vm.next_size()) && !is_ballooned;
-            let earlier_size =
-                (vm.preparation.size_below_edited_ceiling()).or(vm.before_pending_undo);
+            let earlier_size = vm.size_until_power_cycle();
             let kind = if keeps_more(world, vm) {
                 if vm.lost_shares_unmanaged {
                     Kind::UnmanagedKeepsCeiling

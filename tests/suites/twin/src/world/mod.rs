@@ -108,7 +108,7 @@ pub(crate) struct Vm<'a> {
     pub(crate) before_edit_to_agents_size: Option<i64>,
     pub(crate) preparation: Preparation,
     /// The size of the running VM before an undo of `rightsize` for which the node lacked the memory.
-    pub(crate) before_pending_undo: Option<i64>,
+    before_pending_undo: Option<i64>,
     /// The file and the configured one at the last [`What::Save`].
     saved: Option<(String, ConfigLines)>,
     pub(crate) qemu: Option<Qemu>,
@@ -235,6 +235,11 @@ impl Vm<'_> {
     pub(crate) fn next_size(&self) -> i64 {
         let memory = self.configured.at_next_start("memory");
         memory.unwrap().parse().unwrap()
+    }
+
+    /// The earlier size that the running VM keeps, according to the manual, although the admin has set a larger one.
+    pub(crate) fn size_until_power_cycle(&self) -> Option<i64> {
+        (self.preparation.size_below_edited_ceiling()).or(self.before_pending_undo)
     }
 
     /// The configured cores at the next start.

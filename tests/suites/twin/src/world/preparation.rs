@@ -31,7 +31,10 @@ impl Preparation {
             }
             Command::Manage | Command::Release | Command::MakeRoom => false,
         };
-        if is_prepared && (after.balloon, after.memory) != (before.balloon, before.memory) {
+        // `prepare` raises the ceiling again, and does not make an edited one the size.
+        if matches!(command, Command::Prepare { .. }) && self.is_active() && self.is_edited {
+            self.has_other_ceiling &= after.memory == before.memory;
+        } else if is_prepared && (after.balloon, after.memory) != (before.balloon, before.memory) {
             *self = Self {
                 balloon: after.balloon.map(|size| size.0 as i64),
                 ..Self::default()
