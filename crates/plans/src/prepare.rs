@@ -217,9 +217,16 @@ fn advise(
 
     // A size that the agent has set stays as it is: only the baseline gets the new value, and `qm` does not.
     let all = advice.settings();
-    // With hotplug, `qm` would plug the vCPUs for a CPU limit at once, and many guests would leave them offline.
-    let waits =
-        |setting: &Setting| own.cpu.method == CpuMethod::Cpulimit && setting.option == "vcpus";
+    // The running guest does not pay the overhead of a higher ceiling yet, and the node may not have it.
+    let is_held = config.shares == Some(0)
+        && config.memory_given() < config.memory
+        && guest.set_by_agent("balloon").is_none();
+    let waits = |setting: &Setting| match setting.option.as_str() {
+        // With hotplug, `qm` would plug the vCPUs for a CPU limit at once, and many guests would leave them offline.
+        "vcpus" => own.cpu.method == CpuMethod::Cpulimit,
+        "balloon" => is_held && setting.value.parse().ok().map(Mib) > config.balloon,
+        _ => false,
+    };
     advice
         .lines
         .retain(|line| waits(&line.setting) || guest.set_by_agent(&line.setting.option).is_none());
@@ -230,10 +237,11 @@ fn advise(
         settings: all.clone(),
         deflates,
     })];
+    let sets_balloon = by_qm.iter().any(|set| set.option == "balloon");
     steps.extend((!by_qm.is_empty()).then_some(Step::Configure(by_qm)));
     // `qm set --balloon` would also return the reclaimed memory, which the node may not have, and would end a shrink.
     if phase == Phase::Change
-        && set.iter().any(|set| set.option == "balloon")
+        && sets_balloon
         && let Some(has) = inputs.vm()?.balloon()
     {
         let account = inputs.memory()?.as_ref().ok();
