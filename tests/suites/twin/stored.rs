@@ -67,3 +67,18 @@ fn a_small_vm_has_its_configured_size_after_an_undo_and_a_release() {
         assert_lacks(name, &[Kind::GuestKeepsMore]);
     }
 }
+
+#[test]
+fn the_overhead_of_a_higher_ceiling_waits_for_the_power_cycle() {
+    assert_lacks("ceiling-raised-on-full-node", &[Kind::CommandOvercommits]);
+}
+
+#[test]
+fn a_backup_from_an_unprepared_time_brings_its_size_back() {
+    assert_lacks("unprepared-backup-restored", &[Kind::GuestNotRestored]);
+}
+
+#[test]
+fn a_grown_vm_with_an_admins_balloon_can_be_undone() {
+    assert_lacks("grown-vm-with-edited-balloon", &[Kind::FileNotRestored]);
+}

@@ -366,7 +366,7 @@ impl OwnedConfig {
         };
         if plan.live.is_empty()
             && running.shares == Some(0)
-            && running.memory_given() < to
+            && running.memory_given().min(self.configured.most_memory()) < to
             && to <= running.memory
         {
             let live = Setting::new("balloon", running.memory.0);

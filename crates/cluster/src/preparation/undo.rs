@@ -12,6 +12,7 @@ use crate::notes::with_line;
 use vm_autoscale_model::{LastBoot, Resource, SizeOption, Undone, VmId};
 use vm_autoscale_pve::VmConfig;
 use vm_autoscale_pve::advice::{deflation, resize as rules};
+use vm_autoscale_pve::config_file::ConfigLines;
 
 /// Pairs of a limiting option and the option that it limits.
 const HOLDING: [(&str, &str); 2] = [("vcpus", "cores"), ("balloon", "memory")];
@@ -90,8 +91,9 @@ impl OwnedConfig {
         for (name, prepared) in &record.changes.options {
             match self.configured_value(name) {
                 value if value == prepared.before => {}
-                _ if self.has_pending(record, name)
-                    || self.exceeds_earlier_ceiling(record, name) =>
+                value
+                    if self.has_pending(record, name)
+                        || self.exceeds_earlier_ceiling(record, name, value.as_deref()) =>
                 {
                     values.insert(name.clone(), prepared.before.clone());
                 }
@@ -105,11 +107,18 @@ impl OwnedConfig {
             values.insert("args".to_owned(), (!rest.is_empty()).then_some(rest));
         }
         let restored = values.keys().cloned().collect();
+        // A `vcpus` or `balloon` of the admin stays, but the VM could not start with the larger one of the agent.
+        let lines = ConfigLines::new(&self.text);
+        for (name, _) in HOLDING {
+            if self.exceeds_earlier_ceiling(record, name, lines.at_next_start(name)) {
+                (values.entry(name.to_owned())).or_insert_with(|| self.configured_value(name));
+            }
+        }
         (values, Undone { restored, kept })
     }
 
-    /// Whether the option `name` has a size that does not fit the `cores` or the `memory` which the undo restores.
-    fn exceeds_earlier_ceiling(&self, record: &Record, name: &str) -> bool {
+    /// Whether this `value` of the option `name` does not fit the `cores` or the `memory` which the undo restores.
+    fn exceeds_earlier_ceiling(&self, record: &Record, name: &str, value: Option<&str>) -> bool {
         let number = |value: Option<&str>| value?.parse::<u64>().ok();
         let earlier = |of: &str, default: u64| {
             let option = record
@@ -130,7 +139,7 @@ impl OwnedConfig {
             "balloon" => earlier("memory", defaults.memory.0),
             _ => None,
         };
-        ceiling.is_some() && number(self.configured_value(name).as_deref()) > ceiling
+        ceiling.is_some() && number(value) > ceiling
     }
 
     /// What [`Self::undo`] would do.
