@@ -59,7 +59,7 @@ fn stock_debian_grows_under_load_and_shrinks_afterwards() {
     daemon.eventually("the agent runs", |_| true);
     node.write_config(FILE);
     daemon.signal(Signal::SIGHUP);
-    daemon.says("memory can reach 2 of the 16 GiB that you allow. Run `qm reboot 101`.");
+    daemon.says("memory can reach 2 of the 16 GiB that you allow. CPU can reach 2 of the 8 cores that you allow. Run `qm reboot 101`.");
     node.qm(["reboot", "101"]).succeeded();
     let mut guest = Serial::connect_to_shell(&serial);
     let mut total = 0;

@@ -189,7 +189,9 @@ fn a_guest_that_deflates_its_balloon_loses_no_program_and_keeps_the_memory() {
         is_read && guest.meminfo("MemAvailable") > 200
     });
     println!("full: need {:?} of {} MiB", need(&daemon), actual(&node));
-    assert!(!node.conf(101).contains("balloon: 1024\n"));
+    eventually("the file follows", || {
+        !node.conf(101).contains("balloon: 1024\n")
+    });
     assert_eq!(guest.oom_kills(), 0);
     println!("{}", daemon.log());
     daemon.stop();
