@@ -218,7 +218,7 @@ fn advise(
     // A size that the agent has set stays as it is: only the baseline gets the new value, and `qm` does not.
     let all = advice.settings();
     // The running guest does not pay the overhead of a higher ceiling yet, and the node may not have it.
-    let is_held = config.shares == Some(0)
+    let is_held = guest.configured.shares == Some(0)
         && config.memory_given() < config.memory
         && guest.set_by_agent("balloon").is_none();
     let waits = |setting: &Setting| match setting.option.as_str() {
