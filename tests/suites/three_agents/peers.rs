@@ -136,13 +136,13 @@ fn one_node_answers_for_all_and_names_those_that_do_not() {
 
     let (status, answer) = ask(&testbed, "POST", "guests/qemu/102/release", &json!({}));
     assert_eq!(status, 200, "{answer}");
-    eventually("the first node sees no managed guest there", || {
+    let sees_guest = || {
         let (_, known) = ask(&testbed, "GET", "guests", &json!({}));
-        known["data"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .all(|vm| vm["vmid"] != 102)
+        let guests = known["data"].as_array().unwrap();
+        guests.iter().any(|vm| vm["vmid"] == 102)
+    };
+    eventually("the first node sees no managed guest there", || {
+        !sees_guest()
     });
     for (method, route) in [("GET", "doctor"), ("POST", "manage")] {
         let (status, answer) = ask(
@@ -153,6 +153,7 @@ fn one_node_answers_for_all_and_names_those_that_do_not() {
         );
         assert_eq!(status, 200, "{route}: {answer}");
     }
+    eventually("the first node sees the guest again", sees_guest);
 
     let lacks_pve2 = || {
         let (status, answer) = ask(&testbed, "GET", "guests/qemu/102/history", &json!({}));
