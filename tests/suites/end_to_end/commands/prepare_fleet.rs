@@ -106,7 +106,12 @@ fn two_limits_and_a_power_cycle_let_the_fleet_grow_and_all_of_it_is_undone() {
     let status = node.agent(["status"]).stdout;
     assert!(status.contains("a crash"), "{status}");
     vms().for_each(|vm| power_cycle(&node, vm));
-    assert!(run(&node, "prepare --all").contains("0 guests to prepare"));
+    // The statistics of its new balloon device show that VM 109 runs Linux.
+    eventually("only the memory of VM 109 is left to prepare", || {
+        let shown = node.agent(["prepare", "--all"]).stdout;
+        let is_left = |line: &str| line.starts_with("VM 109") && line.ends_with("to set: memory");
+        shown.contains("1 guest to prepare") && shown.lines().any(is_left)
+    });
     eventually("VM 117 and CT 204 are no longer starved", || {
         let vm = node.vm(117);
         vm.cpu_used > 3.4 && vm.available_mib > 300.0 && node.ct(204).memory_mib > 2200.0
