@@ -217,13 +217,13 @@ fn advise(
 
     // A size that the agent has set stays as it is: only the baseline gets the new value, and `qm` does not.
     let all = advice.settings();
-    // The running guest does not pay the overhead of a higher ceiling yet, and the node may not have it.
     let is_held = guest.configured.shares == Some(0)
         && config.memory_given() < config.memory
         && guest.set_by_agent("balloon").is_none();
     let waits = |setting: &Setting| match setting.option.as_str() {
         // With hotplug, `qm` would plug the vCPUs for a CPU limit at once, and many guests would leave them offline.
         "vcpus" => own.cpu.method == CpuMethod::Cpulimit,
+        // `qm` would raise the balloon at once, but the guest needs the overhead of a higher ceiling only from its next start.
         "balloon" => is_held && setting.value.parse().ok().map(Mib) > config.balloon,
         _ => false,
     };

@@ -187,7 +187,8 @@ impl<'a> Comparison<'a> {
             .map(|(size, _)| size)
     }
 
-    /// Whether a rollback or a restore has replaced the ceiling. Unlike the held size, this stays true when the agent scales the VM.
+    /// Whether a rollback or a restore has replaced the ceiling. Unlike [`Self::has_snapshot_values`], this stays true when the agent
+    /// scales the VM.
     fn has_restored_ceiling(&self) -> bool {
         let baseline = self.guest.baseline.as_ref();
         let restored = baseline.and_then(|it| it.restored_ceilings.get(&self.resource));

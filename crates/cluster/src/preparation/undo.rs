@@ -107,7 +107,7 @@ impl OwnedConfig {
             values.insert("args".to_owned(), (!rest.is_empty()).then_some(rest));
         }
         let restored = values.keys().cloned().collect();
-        // A `vcpus` or `balloon` of the admin stays, but the VM could not start with the larger one of the agent.
+        // If the agent has raised `vcpus` or `balloon` above the restored ceiling, the VM would not start. It gets the configured value.
         let lines = ConfigLines::new(&self.text);
         for (name, _) in HOLDING {
             if self.exceeds_earlier_ceiling(record, name, lines.at_next_start(name)) {
