@@ -115,7 +115,7 @@ profiles:
     prepare: false
 
     # The use of the QEMU guest agent in a Linux VM with "agent: 1". It starts no program in the guest.
-    # auto    bring vCPUs online that the agent has unplugged, and all new ones in a VM that was prepared with version 0.5.0 or later
+    # auto    bring plugged vCPUs online in a managed VM
     # off     none
     # read    read /proc/meminfo of a VM without balloon statistics every 70 seconds, for the report and the history. A VM
     #         that is not managed has the value of its own section or of the profile default

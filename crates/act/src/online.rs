@@ -1,5 +1,4 @@
-//! Brings vCPUs and DIMMs online through the guest agent, in VMs with `guest_agent: online`. With `auto`, it does so only for vCPUs: in a
-//! prepared VM, in a VM from which the agent has taken some, and in the test before that.
+//! Brings plugged vCPUs online through the guest agent, and with `guest_agent: online` also DIMMs.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -7,12 +6,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use vm_autoscale_cluster::{Mounted, OwnedConfig};
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_host::pools;
 use vm_autoscale_model::{
     Change, GuestAgentUse, GuestKind, Method, Mib, Mode, NodeName, Power, Reason, Resource,
-    Selection, Settings, SizeOption, Snapshot, VmId, lock,
+    Selection, Settings, Snapshot, VmId, lock,
 };
 use vm_autoscale_pve::guest_agent::{GuestAgentError, GuestAgents};
 
@@ -33,8 +30,6 @@ const AGAIN_AFTER: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone)]
 pub(super) struct Onliner {
     agents: GuestAgents,
-    files: Mounted,
-    node: NodeName,
     /// The VMs whose guest agent may be used now.
     allowed: Arc<Mutex<BTreeMap<VmId, Visits>>>,
 }
@@ -44,8 +39,6 @@ struct Visits {
     last: Option<Instant>,
     /// Whether the VM has `guest_agent: online`.
     is_explicit: bool,
-    /// Whether the agent's last plug was a test.
-    is_tested: bool,
     /// The plugged vCPUs at the last tick at which the guest could be visited.
     vcpus: Option<u32>,
     /// Whether a failure is in the journal.
@@ -56,8 +49,6 @@ impl Onliner {
     pub(super) fn new(layout: &Layout, node: &NodeName) -> Self {
         Self {
             agents: GuestAgents::new(layout.clone(), node.clone()),
-            files: Mounted::new(layout.clone()),
-            node: node.clone(),
             allowed: Arc::default(),
         }
     }
@@ -87,10 +78,13 @@ impl Onliner {
             };
             let is_free = vm.lock.is_none() && vm.hold.is_none() && vm.running_changes.is_empty();
             let is_due = visits.last.is_none_or(|last| last.elapsed() >= AGAIN_AFTER);
+            // Without CPU hotplug, only the guest's admin can have taken a vCPU offline.
+            let may_be_plugged = vm.can.vcpus.obstacle().is_none();
             let offline = [
                 (visits.is_explicit && vm.memory.offline > Some(Mib::ZERO))
                     .then_some(Resource::Memory),
-                (vm.cpu.idle > 0).then_some(Resource::Cpu),
+                (vm.cpu.idle > 0 && (visits.is_explicit || may_be_plugged))
+                    .then_some(Resource::Cpu),
             ];
             // It takes a while until a vCPU that an admin has plugged counts as offline.
             // A reading counts only when a visit can follow it, so that no plug is missed.
@@ -120,7 +114,6 @@ impl Onliner {
     pub(super) fn after(&self, change: &Change) {
         let plugs = change.grows() && matches!(change.method, Method::Vcpus | Method::Dimm);
         if plugs && let Some(visits) = lock(&self.allowed).get_mut(&change.vm) {
-            visits.is_tested = change.reason == Reason::TestsVcpus;
             visits.vcpus = None;
             let steps = AFTER_PLUG.map(|pause| (pause, change.method.resource()));
             let (onliner, vm, boots) = (
@@ -137,35 +130,20 @@ impl Onliner {
         }
     }
 
-    async fn is_allowed(&self, vm: VmId, resource: Resource) -> bool {
-        let Some((is_explicit, is_tested)) = lock(&self.allowed)
+    fn is_allowed(&self, vm: VmId, resource: Resource) -> bool {
+        lock(&self.allowed)
             .get(&vm)
-            .map(|visits| (visits.is_explicit, visits.is_tested))
-        else {
-            return false;
-        };
-        if is_explicit || resource != Resource::Cpu {
-            return is_explicit;
-        }
-        let files = self.files.clone();
-        let node = self.node.clone();
-        let is_allowed = pools::GUEST_AGENTS.run(move || {
-            OwnedConfig::read(&files, &node, vm).is_ok_and(|guest| {
-                guest.config.agent
-                    && (is_tested || has_lost_vcpus(&guest) || guest.is_prepared_to_online(&files))
-            })
-        });
-        is_allowed.await.unwrap_or(false)
+            .is_some_and(|visits| visits.is_explicit || resource == Resource::Cpu)
     }
 
     /// Waits until the guest agent of a booting guest has answered a request to bring its vCPUs online.
     async fn await_guest_agent(&self, vm: VmId) {
         let end = Instant::now() + ONLINE_TIMEOUT_AT_BOOT;
-        while Instant::now() < end
-            && self.is_allowed(vm, Resource::Cpu).await
-            && self.agents.bring_online(vm, Resource::Cpu).await.is_err()
-        {
-            sleep(WHILE_BOOTING).await;
+        while Instant::now() < end && self.is_allowed(vm, Resource::Cpu) {
+            match self.agents.bring_online(vm, Resource::Cpu).await {
+                Ok(_) | Err(GuestAgentError::Unsuitable) => return,
+                Err(_) => sleep(WHILE_BOOTING).await,
+            }
         }
     }
 
@@ -173,7 +151,7 @@ impl Onliner {
     async fn visit(self, vm: VmId, steps: Vec<(Duration, Resource)>) {
         for (pause, resource) in steps {
             sleep(pause).await;
-            if !self.is_allowed(vm, resource).await {
+            if !self.is_allowed(vm, resource) {
                 return;
             }
             match self.agents.bring_online(vm, resource).await {
@@ -192,14 +170,4 @@ impl Onliner {
             }
         }
     }
-}
-
-/// Whether the agent has ever taken a configured vCPU from `guest`.
-fn has_lost_vcpus(guest: &OwnedConfig) -> bool {
-    let configured = guest.configured.vcpus.unwrap_or(guest.configured.max_vcpus);
-    let one_less = Some(configured.saturating_sub(1).into());
-    guest
-        .baseline
-        .as_ref()
-        .is_some_and(|baseline| baseline.may_have_set(SizeOption::Vcpus, one_less))
 }

@@ -2,8 +2,8 @@
 
 use vm_autoscale_cluster::{ResizePlan, SharedFiles};
 use vm_autoscale_model::{
-    Actor, ConfiguredOptions, CpuMethod, Gap, GrowthRange, GuestAgentUse, GuestKind, GuestReach,
-    LastBoot, Limits, MemoryMethod, Method, Mode, Resource, Selection, UserLimits, VmSettings,
+    Actor, ConfiguredOptions, CpuMethod, Gap, GrowthRange, GuestKind, GuestReach, LastBoot, Limits,
+    MemoryMethod, Method, Mode, Resource, Selection, UserLimits, VmSettings,
 };
 use vm_autoscale_observe::{Inspection, VmReadings};
 use vm_autoscale_pve::advice::resize::size_of;
@@ -117,9 +117,7 @@ impl Assessment {
             configured: &guest.configured,
             next: adviser.next,
             has_own_limits: settings.vms.contains_key(&guest.vm) || !limits.is_empty(),
-            onlines_vcpus: has_guest_agent(&guest.config)
-                && own.guest_agent.onlines_vcpus()
-                && (own.guest_agent == GuestAgentUse::Online || guest.is_prepared_to_online(files)),
+            onlines_vcpus: has_guest_agent(&guest.config) && own.guest_agent.onlines_vcpus(),
             shrinks_always: Resource::ALL.into_iter().filter(shrinks_always).collect(),
             automatic: gaps,
             is_ceiling_too_high: ceiling::is_too_high(inputs, &adviser.next)?,

@@ -260,11 +260,11 @@ fn a_silent_agent_is_left_alone_and_its_late_answers_are_skipped() {
 }
 
 #[test]
-fn vcpus_are_brought_online_only_with_the_setting_and_in_the_mode_auto() {
+fn vcpus_are_brought_online_by_default_but_only_in_the_mode_auto() {
     let vm = Vm::new(101).set("agent", 1).cpu(3.0);
     let node = Node::with([vm.guest(|guest| guest.onlines_vcpus = false)]);
     let mock = Mock::start(&node, |_, usual| usual);
-    node.write_config(QUICK);
+    node.write_config(&format!("{QUICK}    guest_agent: off\n"));
     let daemon = node.daemon();
     eventually("a vCPU stays offline", || {
         guest_state(&daemon, 101)["cpu"]["reason"]["code"] == "guest_ignores"
@@ -276,7 +276,7 @@ fn vcpus_are_brought_online_only_with_the_setting_and_in_the_mode_auto() {
     reload("    guest_agent: online\n    mode: observe\n");
     decides(&daemon, 4);
     assert!(mock.got("guest-get-vcpus").is_empty());
-    reload("    guest_agent: online\n");
+    reload("");
     let expected = json!({"vcpus": [{"logical-id": 1, "online": true}]});
     eventually("the guest agent is asked", || {
         mock.got("guest-set-vcpus").contains(&expected)

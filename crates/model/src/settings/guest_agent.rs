@@ -8,7 +8,7 @@ use serde::Serialize;
 #[derive(strum::IntoStaticStr, strum::VariantArray)]
 #[strum(serialize_all = "snake_case")]
 pub enum GuestAgentUse {
-    /// Bring plugged vCPUs online in a prepared VM and in one from which the agent takes vCPUs, and nothing else.
+    /// Bring plugged vCPUs online, and nothing else.
     Auto,
     /// None.
     Off,

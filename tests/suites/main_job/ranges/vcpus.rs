@@ -25,13 +25,14 @@ fn ignored_vcpus_are_taken_back_and_a_cpu_limit_helps() {
         "{text}"
     );
     run(&node, "manage 102 104 --prepare").succeeded();
-    // Nobody has announced the use of this guest agent.
+    // The guest agent needs no preparation.
     run(&node, "manage 103").succeeded();
 
-    eventually("the prepared guest uses more", || {
-        node.vm(104).cpu_used > 5.0
-    });
-    for id in [101, 102, 103] {
+    for id in [103, 104] {
+        eventually("the guest uses more", || node.vm(id).cpu_used > 5.0);
+    }
+    await_line(&daemon, 103, "CPU can reach the 8 cores that you allow.");
+    for id in [101, 102] {
         await_line(
             &daemon,
             id,
@@ -56,6 +57,23 @@ fn ignored_vcpus_are_taken_back_and_a_cpu_limit_helps() {
     qm(&node, "reboot 101");
     eventually("the guest uses more", || node.vm(101).cpu_used > 5.0);
     await_line(&daemon, 101, "CPU can reach the 8 cores that you allow.");
+}
+
+#[test]
+fn a_guest_agent_brings_vcpus_back_below_a_lower_maximum() {
+    let node = large_node([Vm::stock(101).cores(8).set("hotplug", "cpu").cpu(0.05)]);
+    let config = "\
+select: {vms: [101]}
+profiles:
+  default: {watch_first: 0s, cooldown: {up: 1s, down: 1s}, policy: threshold, threshold: {stabilization: {down: 0s}}}
+vms: {101: {cpu: {min: 1, max: 4}}}
+";
+    let _daemon = start(&node, config);
+    eventually("the guest shrinks", || node.vm(101).vcpus == 1);
+    node.set_load(101, |load| load.cpu = 3.5.into());
+    eventually("the guest runs on its maximum", || {
+        node.vm(101).vcpus_online == 4
+    });
 }
 
 #[test]
