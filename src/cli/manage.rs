@@ -21,10 +21,9 @@ use vm_autoscale_cluster::{Mounted, OwnedConfig};
 use vm_autoscale_config::WrittenLimit;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    AdminLimits, AmbiguousLimit, Bound, Cores, CpuMethod, Gap, Mib, RequestedLimits, Resource,
-    Settings, VmId,
+    AdminLimits, AmbiguousLimit, Bound, Cores, CpuMethod, Gap, Mib, RequestedLimits, Resource, VmId,
 };
-use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs};
+use vm_autoscale_pve::{VmConfig, VmList, pmxcfs};
 
 #[derive(Debug, clap::Args)]
 #[group(skip)]
@@ -87,9 +86,7 @@ pub(super) struct ManagedGuests {
 }
 
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
-    let selected = args
-        .selection
-        .resolve_for_change(layout, Settings::exclusion)?;
+    let selected = args.selection.resolve_for_change(layout)?;
     let failures = selected.not_here();
     if args.selection.single().is_some() {
         let guest = selected.here.first().ok_or_else(|| failures.concat())?;
@@ -232,7 +229,7 @@ pub(super) fn why_unmanaged(layout: &Layout, vm: VmId) -> String {
         let list = VmList::read(&root).ok()?;
         let text = pmxcfs::read_vm_config(&root, &list.get(vm)?.node, vm).ok()??;
         let config = VmConfig::parse(&text);
-        let datacenter = Datacenter::read(&root).ok()?;
+        let datacenter = vm_autoscale_report::read_datacenter(&root, &[vm]).ok()?;
         if let Some(exclusion) = settings.exclusion(&datacenter.candidate(vm, &config)) {
             return Some(format!(
                 "is excluded, because {exclusion}; `vm-autoscale doctor {vm}` shows whether it has its configured size"

@@ -14,7 +14,6 @@ use super::{CommandResult, Exit, Failure, agent, block_on, print_stderr, show};
 use crate::commands::{NodeLock, PrepareOrder, offline};
 use vm_autoscale_api::Prepared;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::Settings;
 use vm_autoscale_model::Start;
 use vm_autoscale_record::logging;
 
@@ -84,9 +83,7 @@ pub(super) struct PreparedGuests {
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
     let selected = match args.undo {
         true => args.selection.resolve(layout)?,
-        false => args
-            .selection
-            .resolve_for_change(layout, Settings::exclusion_from_commands)?,
+        false => args.selection.resolve_for_change(layout)?,
     };
     let mut failures = selected.not_here();
     let _log = args.offline.then(|| logging::to_journal(layout));

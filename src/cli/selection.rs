@@ -8,8 +8,9 @@ use super::{Failure, etc_pve, other_nodes, read_active_settings};
 use vm_autoscale_config::{Scalar, Tag};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::present::unknown_guest;
-use vm_autoscale_model::{Candidate, Exclusion, GuestKind, NodeName, Settings, VmId, VmPattern};
+use vm_autoscale_model::{GuestKind, NodeName, VmId, VmPattern};
 use vm_autoscale_pve::{Datacenter, VmConfig, VmList, node_name, pmxcfs};
+use vm_autoscale_report::read_datacenter;
 use words::Guests;
 
 /// The arguments that select guests. They add up, as the entries of `select.vms` do.
@@ -95,23 +96,20 @@ impl Selection {
     ///
     /// # Errors
     /// As [`Self::resolve`].
-    pub(super) fn resolve_for_change(
-        &self,
-        layout: &Layout,
-        exclusion: for<'s> fn(&'s Settings, &Candidate<'_>) -> Option<Exclusion<'s>>,
-    ) -> Result<Selected, Failure> {
+    pub(super) fn resolve_for_change(&self, layout: &Layout) -> Result<Selected, Failure> {
         let mut selected = self.resolve(layout)?;
         let (selection, root) = (self.clone(), layout.clone());
         let without_excluded = move || {
+            let ids = Vec::from_iter(selected.here.iter().map(|guest| guest.id));
             // The command itself reports the files that cannot be read.
             if let (Ok(settings), Ok(datacenter)) =
-                (read_active_settings(&root), Datacenter::read(&root))
+                (read_active_settings(&root), read_datacenter(&root, &ids))
             {
                 selected.here.retain(|guest| {
                     let text = pmxcfs::read_vm_config(&root, &guest.node, guest.id);
                     let config = VmConfig::parse(&text.ok().flatten().unwrap_or_default());
                     let candidate = datacenter.candidate(guest.id, &config);
-                    selection.names(guest) || exclusion(&settings, &candidate).is_none()
+                    selection.names(guest) || settings.exclusion(&candidate).is_none()
                 });
             }
             selected

@@ -165,7 +165,7 @@ async fn manage(
         earlier_limits: None,
     };
 
-    let datacenter = &tag_rights::read_datacenter(layout).await?;
+    let datacenter = &tag_rights::read_datacenter(layout, vm).await?;
     let now = datacenter.candidate(vm, &config);
     if let Selection::Managed(own) = settings.selection(&now)
         && profile.is_none_or(|profile| profile == own.profile)

@@ -9,12 +9,15 @@ use vm_autoscale_cluster::{Denied, Mounted, OwnedConfig, may_fail_over};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
 use vm_autoscale_model::present::detail;
-use vm_autoscale_model::{MemoryAccount, NodeName, OutcomeCause, Settings, VmId};
+use vm_autoscale_model::{
+    MemoryAccount, NodeName, OutcomeCause, Settings, VmId, has_excluding_tag,
+};
 use vm_autoscale_observe::{ContainerReadings, VmReadings, start_nodes};
 use vm_autoscale_plans::{
     Assessment, CommandReadings, GuestCommand, Inputs, Needed, Plan, PrepareOrder, Refusal,
 };
 use vm_autoscale_pve::Datacenter;
+use vm_autoscale_report::tagged_sizes;
 
 /// Runs `command` for `vm` to its end. The command then has its answer, and after an error what it has done so far.
 ///
@@ -124,7 +127,9 @@ fn read_inputs<T>(
         }
         why => why.into(),
     })?;
-    let datacenter = Datacenter::read_for(layout, &settings.select);
+    let tagged = has_excluding_tag(&guest.config.tags).then_some(vm);
+    let datacenter = Datacenter::read_for(layout, &settings.select)
+        .map(|it| it.with_sizes(tagged_sizes(layout, tagged.as_slice())));
     let result = work(&Inputs {
         files: &files,
         guest: &guest,

@@ -10,13 +10,14 @@ use vm_autoscale_model::{Settings, VmId};
 use vm_autoscale_plans::without_opt_in;
 use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs};
 
-/// The present rules for tags. The copy of the ticks is some seconds old, and empty if the file was never readable.
+/// The present rules for the tags of `vm`. The copy of the ticks is some seconds old, and empty if the file was never readable.
 ///
 /// # Errors
 /// /etc/pve cannot be read.
-pub(super) async fn read_datacenter(layout: &Layout) -> Result<Datacenter, ApiProblem> {
+pub(super) async fn read_datacenter(layout: &Layout, vm: VmId) -> Result<Datacenter, ApiProblem> {
     let layout = layout.clone();
-    read(move || Datacenter::read(&layout).map_err(|e| e.to_string())).await
+    read(move || vm_autoscale_report::read_datacenter(&layout, &[vm]).map_err(|e| e.to_string()))
+        .await
 }
 
 /// Checks that a user may remove the tags by which `vm` opted in, and that no administrator has listed the guest.
@@ -29,7 +30,7 @@ pub(super) async fn check_opt_out(
     rights: &CallerRights,
     vm: VmId,
 ) -> Result<(), ApiProblem> {
-    let datacenter = read_datacenter(layout).await?;
+    let datacenter = read_datacenter(layout, vm).await?;
     // A release follows its guest to another node, so the tags count wherever the guest is.
     for config in read_configs(layout, BTreeSet::from([vm])).await? {
         if settings

@@ -22,6 +22,7 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{ClusterFindings, Problem, Selector, Settings, UnresponsiveParts, VmId};
 use vm_autoscale_observe::{Observer, Readings};
 use vm_autoscale_record::State;
+use vm_autoscale_report::tagged_sizes;
 
 /// The time after the start at which the need of all guests is known. Before that, the report to the other nodes has no
 /// load.
@@ -63,7 +64,7 @@ impl Inputs {
         let (users, spent) = (Users::new(layout, node), RemoteBudgetUse::new(layout, node));
         Ok(Self {
             tick_runtime,
-            observer: Observer::new(layout.clone(), node.clone()),
+            observer: Observer::new(layout.clone(), node.clone(), tagged_sizes),
             cluster: ClusterWorker::new(
                 layout,
                 node,

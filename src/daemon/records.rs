@@ -43,6 +43,8 @@ pub(super) struct Records {
     pub(super) failures: FailureLog,
     /// The last change of each resource.
     last: BTreeMap<(VmId, Resource), ChangeResult>,
+    /// The guests whose ignored tag `no-autoscale` is in the journal.
+    ignored_tags: BTreeSet<VmId>,
     /// The origin of the ledger's times, by the monotonic clock.
     began: Instant,
     /// The time of the last readings, since `began`.
@@ -71,6 +73,7 @@ impl Records {
             ticks: TickMeter::default(),
             failures,
             last: resumed.last_changes,
+            ignored_tags: BTreeSet::new(),
             began: Instant::now(),
             observed: Duration::ZERO,
         }
@@ -194,6 +197,7 @@ impl Records {
             };
             self.record_event(Some(guests.vm_ref(change.vm)), kind);
         }
+        self.log_ignored_tags(snapshot, settings);
         self.note_host_kills(snapshot, guests);
         self.note_container_kills(snapshot, guests);
         self.problems.note_report(self.sampler.assessed_so_far());
@@ -205,6 +209,20 @@ impl Records {
             let account = plan.account.as_ref().ok();
             self.sampler
                 .tick(snapshot, settings, guests, samples, account);
+        }
+    }
+
+    /// Warns once about each guest of this node that stays managed although it has the tag `no-autoscale`.
+    fn log_ignored_tags(&mut self, snapshot: &Snapshot, settings: &Settings) {
+        let logged = std::mem::take(&mut self.ignored_tags);
+        for vm in snapshot.vms.values().filter(|vm| vm.owner == self.node) {
+            let Some(why) = settings.ignored_tag(&vm.candidate()) else {
+                continue;
+            };
+            self.ignored_tags.insert(vm.id);
+            if !logged.contains(&vm.id) {
+                tracing::warn!(VMID = vm.id.get(), "{} {}: {why}", vm.kind(), vm.id);
+            }
         }
     }
 

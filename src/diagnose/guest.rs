@@ -14,8 +14,8 @@ use vm_autoscale_cluster::{
 use vm_autoscale_host::NodeMemory;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    CacheObstacle, EXCLUDING_TAG, Finding, Gap, GuestAgentUse, GuestKind, MemoryAccount, NodeName,
-    Resource, ScalingRange, Selection, Setting, Settings, Start, Subject, VmId, VmName, VmSettings,
+    CacheObstacle, Finding, Gap, GuestAgentUse, GuestKind, MemoryAccount, NodeName, Resource,
+    ScalingRange, Selection, Setting, Settings, Start, Subject, VmId, VmName, VmSettings,
 };
 use vm_autoscale_observe::{Inspection, inspect_as_configured};
 use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs};
@@ -127,7 +127,7 @@ pub(crate) async fn guest_ranges(
 ) -> Vec<ScalingRange> {
     let (Ok(node), Ok(datacenter)) = (
         vm_autoscale_pve::node_name(layout),
-        Datacenter::read(layout),
+        vm_autoscale_report::read_datacenter(layout, &[vm]),
     ) else {
         return Vec::new();
     };
@@ -227,16 +227,7 @@ pub(super) async fn examine(
     let needs_advice = found.advice.start == Start::NeedsRepair
         || gains.iter().any(|gain| scaling.demands(gain.resource()));
     let mut attention = warnings(&found, &scaling, &ranges, needs_advice);
-    if settings.ignores_excluding_tag(&candidate) {
-        let effect = match settings.exclusion_from_commands(&candidate) {
-            Some(_) => "stops only `rightsize` and `prepare`",
-            None => "has no effect",
-        };
-        attention.push(format!(
-            "the tag {EXCLUDING_TAG} {effect}, because any user of the guest could escape its limits or its bill with it; \
-             use select.exclude, or register the tag in the options of the datacenter"
-        ));
-    }
+    attention.extend(settings.ignored_tag(&candidate).map(|why| why.to_string()));
     attention.extend(state.and_then(|state| small_cache(state, vm)));
     attention.extend(state.and_then(|state| state.vm(vm)?.pending_below_need()));
     let guest = GuestState {

@@ -14,9 +14,7 @@ use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{Amount, Cores, Moment, NodeName, Selection, VmId, VmName, VmSettings};
 use vm_autoscale_observe::inspect;
-use vm_autoscale_pve::{
-    CommandLimits, Datacenter, GuestResources, Pvesh, VmConfig, VmList, pmxcfs,
-};
+use vm_autoscale_pve::{CommandLimits, GuestResources, Pvesh, VmConfig, VmList, pmxcfs};
 use vm_autoscale_record::State;
 
 /// The known needs of VMs.
@@ -41,10 +39,11 @@ pub(crate) async fn exceeded_maximums<N>(
         return Vec::new();
     };
     let now = clock::now();
-    // Without these data, VMs that a pool or a registered tag selects are not compared.
-    let datacenter = Datacenter::read(layout).unwrap_or_default();
     let own = list.valid_guests().filter(|(_, guest)| guest.node == node);
-    let limited = own.filter_map(|(vm, _)| {
+    let own = Vec::from_iter(own.map(|(vm, _)| vm));
+    // Without these data, VMs that a pool or a registered tag selects are not compared.
+    let datacenter = vm_autoscale_report::read_datacenter(layout, &own).unwrap_or_default();
+    let limited = own.into_iter().filter_map(|vm| {
         let text = pmxcfs::read_vm_config(layout, &node, vm).ok().flatten()?;
         let config = VmConfig::parse(&text);
         let candidate = datacenter.candidate(vm, &config);

@@ -17,7 +17,7 @@ use vm_autoscale_notify as notify;
 use vm_autoscale_observe::unreadable_items;
 use vm_autoscale_pve::health::{self, Check};
 use vm_autoscale_pve::packages::hibernation_warning;
-use vm_autoscale_pve::{CommandLimits, Datacenter, Pvesh, VmConfig, pmxcfs};
+use vm_autoscale_pve::{CommandLimits, Datacenter, Pvesh, VmConfig, VmList, pmxcfs};
 use vm_autoscale_record::State;
 
 /// All findings.
@@ -68,7 +68,11 @@ impl DoctorReport {
             cluster::read_active_settings::<notify::Settings>(layout).map(|loaded| loaded.settings);
         let settings =
             settings.map_err(|e| unread.extend(e.to_string().lines().map(str::to_owned)));
-        let datacenter = Datacenter::read(layout).map_err(|e| unread.push(e.to_string()));
+        let list = VmList::read(layout).ok();
+        let guests = list.iter().flat_map(VmList::valid_guests);
+        let own = Vec::from_iter(guests.filter(|(_, it)| it.node == *node).map(|(vm, _)| vm));
+        let datacenter = vm_autoscale_report::read_datacenter(layout, &own)
+            .map_err(|e| unread.push(e.to_string()));
         let datacenter = datacenter.unwrap_or_default();
         let managed = managed_vms(layout, node, settings.as_ref().ok(), &datacenter);
         let vms = match only {

@@ -73,11 +73,6 @@ impl Layout {
         self.below_root("etc/pve/vm-autoscale/released")
     }
 
-    /// The limits and hints that commands have set, one file `<vmid>.json` for each guest.
-    pub fn user_settings_dir(&self) -> PathBuf {
-        self.below_root("etc/pve/vm-autoscale/users")
-    }
-
     /// The datacenter options, which include the registered tags.
     pub fn datacenter_config(&self) -> PathBuf {
         self.below_root("etc/pve/datacenter.cfg")

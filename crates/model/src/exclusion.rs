@@ -2,10 +2,17 @@
 
 use std::fmt;
 
-use crate::{Candidate, Selection, Settings, VmPattern, VmSettings, Window};
+use crate::{
+    Actor, Candidate, ConfiguredOptions, Selection, Settings, UserLimits, VmPattern, VmSettings,
+};
 
 /// The tag that excludes a guest without any configuration.
 pub const EXCLUDING_TAG: &str = "no-autoscale";
+
+/// Whether `tags` have [`EXCLUDING_TAG`].
+pub fn has_excluding_tag(tags: &[String]) -> bool {
+    tags.iter().any(|tag| tag == EXCLUDING_TAG)
+}
 
 /// The reason why a guest is excluded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,118 +32,273 @@ impl fmt::Display for Exclusion<'_> {
     }
 }
 
+/// The reason why a guest stays managed although it has [`EXCLUDING_TAG`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum IgnoredTag {
+    /// The guest has prices or a budget.
+    Billed,
+    /// A registered tag has opted the guest in.
+    RegisteredOptIn,
+    /// A maximum keeps the guest below its configured size.
+    MaximumBelowSize,
+}
+
+impl fmt::Display for IgnoredTag {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let why = match self {
+            Self::Billed => "the guest has prices or a budget",
+            Self::RegisteredOptIn => "a registered tag has opted the guest in",
+            Self::MaximumBelowSize => "the guest has a maximum below its configured size",
+        };
+        write!(
+            f,
+            "the tag {EXCLUDING_TAG} has no effect, because {why}, and any of its users could set the tag; \
+             use select.exclude, or register the tag in the options of the datacenter"
+        )
+    }
+}
+
+/// The configured size of a guest and the limits that are stored for it. Its file alone does not show whether a maximum is below
+/// that size, because the agent writes the maximum into the file.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct GuestSize {
+    /// The options without the changes of the agent.
+    pub configured: ConfiguredOptions,
+    /// The valid limits from `manage` and `limits`.
+    pub limits: UserLimits,
+}
+
+impl GuestSize {
+    /// Whether an admin has set a maximum below this size, also in a window of the schedule.
+    fn exceeds_a_maximum(&self, own: &VmSettings) -> bool {
+        // Otherwise a user could undo the admin's tag with a limit.
+        let mut limits = self.limits.clone();
+        limits.cpu.take_if(|limit| limit.by != Actor::Root);
+        limits.memory.take_if(|limit| limit.by != Actor::Root);
+        let own = own.with_limits(&limits);
+        let own = own.for_guest(&self.configured);
+
+        let size = self.configured.unprepared();
+        // A container without `cores` and `cpulimit` has all CPUs of its node.
+        let cores = size.cpu_size().into_iter().chain(size.cpulimit).min();
+        let windows = own.schedule.iter().map(|window| &window.sets);
+        windows
+            .map(|sets| (sets.cpu_max, sets.memory_max))
+            .chain([(own.cpu.max, own.memory.max)])
+            .any(|(cpu, memory)| {
+                cpu.is_some_and(|max| cores.is_none_or(|cores| max < cores))
+                    || memory.is_some_and(|max| max < size.most_memory())
+            })
+    }
+}
+
 impl Settings {
-    /// The reason why `vm` is excluded, if it is.
+    /// The reason why `vm` is excluded, if it is. The daemon, the commands and the screens all ask this function.
     pub fn exclusion(&self, vm: &Candidate<'_>) -> Option<Exclusion<'_>> {
-        let by_tag = || has_tag(vm.tags) && !self.ignores_excluding_tag(vm);
+        let by_tag = || has_excluding_tag(vm.tags) && self.ignored_tag(vm).is_none();
         let by_entry = self.select.excluded(vm).map(Exclusion::Entry);
         by_entry.or_else(|| by_tag().then_some(Exclusion::Tag))
     }
 
-    /// The reason why `rightsize` and `prepare` leave the configured values of `vm` alone, if they do. That frees a guest from no limit,
-    /// so the tag also counts for a guest that stays managed because of its limits.
-    pub fn exclusion_from_commands(&self, vm: &Candidate<'_>) -> Option<Exclusion<'_>> {
-        let is_billed =
-            || matches!(self.opt_in(vm), Selection::Managed(own) if own.is_billed(&self.ledger));
-        let by_tag = || has_tag(vm.tags) && !self.is_held_by_registered_tag(vm) && !is_billed();
-        self.exclusion(vm)
-            .or_else(|| by_tag().then_some(Exclusion::Tag))
-    }
-
-    /// Whether `vm` stays managed although it has [`EXCLUDING_TAG`]. A tenant can set a tag that is not registered, so such a tag ends
-    /// no bill, no opt-in by a registered tag, and no limits of a guest in `select.vms`, whether the configuration or a
-    /// command has set them.
-    pub fn ignores_excluding_tag(&self, vm: &Candidate<'_>) -> bool {
-        if !has_tag(vm.tags) || has_tag(&vm.member.registered_tags) {
-            return false;
+    /// The reason why `vm` stays managed although it has [`EXCLUDING_TAG`], if it does. A tenant can set a tag that is not
+    /// registered, and must not gain anything by it.
+    pub fn ignored_tag(&self, vm: &Candidate<'_>) -> Option<IgnoredTag> {
+        let registered = &vm.member.registered_tags;
+        if !has_excluding_tag(vm.tags)
+            || has_excluding_tag(registered)
+            || self.select.excluded(vm).is_some()
+        {
+            return None;
         }
-        let is_listed = self.select.listed(vm).is_some();
-        let is_held = self.is_held_by_registered_tag(vm);
-        match self.opt_in(vm) {
-            Selection::No => false,
-            Selection::Unusable(_) => is_held || is_listed,
-            Selection::Managed(own) => {
-                let is_limited = own.has_maximum() || vm.member.has_user_settings;
-                is_held || own.is_billed(&self.ledger) || (is_listed && is_limited)
-            }
+        if registered
+            .iter()
+            .any(|tag| self.profile_of_tag(tag).is_some())
+        {
+            return Some(IgnoredTag::RegisteredOptIn);
         }
-    }
-
-    fn is_held_by_registered_tag(&self, vm: &Candidate<'_>) -> bool {
-        let mut registered = vm.member.registered_tags.iter();
-        registered.any(|tag| self.profile_of_tag(tag).is_some())
-    }
-}
-
-impl VmSettings {
-    fn has_maximum(&self) -> bool {
-        let in_window = |Window { sets, .. }: &Window| {
-            let shares = sets.relative.cpu_max.or(sets.relative.memory_max);
-            sets.cpu_max.is_some() || sets.memory_max.is_some() || shares.is_some()
+        let own = match self.opt_in(vm) {
+            Selection::No => return None,
+            Selection::Managed(own) => own,
+            // A tenant's tag can select a profile that conflicts with the guest's section.
+            Selection::Unusable(_) => self.settings_of(vm.id, None).ok()?,
         };
-        let shares = self.relative.cpu_max.or(self.relative.memory_max);
-        self.cpu.max.is_some()
-            || self.memory.max.is_some()
-            || shares.is_some()
-            || self.schedule.iter().any(in_window)
+        if own.is_billed(&self.ledger) {
+            return Some(IgnoredTag::Billed);
+        }
+        let size = vm.member.size.as_ref()?;
+        size.exceeds_a_maximum(own)
+            .then_some(IgnoredTag::MaximumBelowSize)
     }
-}
-
-fn has_tag(tags: &[String]) -> bool {
-    tags.iter().any(|tag| tag == EXCLUDING_TAG)
 }
 
 #[cfg(test)]
 mod tests {
+    use super::IgnoredTag::{Billed, MaximumBelowSize, RegisteredOptIn};
     use super::*;
-    use crate::{Cores, Hours, VmId};
+    use crate::{
+        Bound, Cores, Days, Hours, Mib, Overrides, Percentage, RequestedLimits, Span, TimeOfDay,
+        UserLimit, VmId, Window,
+    };
 
-    /// Whether VM 101 is excluded. Tags that end with `!` are registered.
-    fn is_excluded(tags: &str, is_listed: bool, change: fn(&mut VmSettings)) -> bool {
+    type Change = fn(&mut VmSettings, &mut GuestSize);
+
+    /// Whether VM 101, with 4 of 8 vCPUs and 4 GiB, is excluded, and why its tag is ignored. Tags that end with `!` are registered.
+    fn answer(tags: &str, is_listed: bool, change: Change) -> (bool, Option<IgnoredTag>) {
         let id = VmId::try_from(101).unwrap();
+        let mut size = GuestSize::default();
+        let configured = &mut size.configured;
+        (configured.max_vcpus, configured.vcpus) = (8, Some(4));
+        configured.memory = Mib::gib(4);
         let mut settings = Settings::default();
-        settings.profiles.values_mut().for_each(change);
+        change(settings.profiles.get_mut("default").unwrap(), &mut size);
         settings.select.vms.extend(is_listed.then_some(id.into()));
         let all = Vec::from_iter(tags.split(' ').map(|tag| tag.replace('!', "")));
         let registered = tags.split(' ').filter_map(|tag| tag.strip_suffix('!'));
         let mut vm = Candidate::new(id, &all);
         vm.member.registered_tags = registered.map(str::to_owned).collect();
-        let is_excluded = settings.exclusion(&vm).is_some();
-        assert!(!is_excluded || settings.selection(&vm) == Selection::No);
-        let is_only_limited =
-            is_listed && !settings.profiles["default"].is_billed(&settings.ledger);
-        assert_eq!(
-            settings.exclusion_from_commands(&vm).is_some(),
-            is_excluded || is_only_limited,
-            "{tags}"
-        );
-        is_excluded
+        vm.member.size = Some(Box::new(size));
+        let answer = (settings.exclusion(&vm).is_some(), settings.ignored_tag(&vm));
+        assert!(!answer.0 || settings.selection(&vm) == Selection::No);
+
+        settings.select.exclude.push(id.into());
+        assert!(settings.exclusion(&vm).is_some() && settings.ignored_tag(&vm).is_none());
+        answer
+    }
+
+    fn percent(number: u32) -> Option<Percentage> {
+        Percentage::try_from(format!("{number}%")).ok()
     }
 
     #[test]
     fn the_tag_excludes_unless_a_tenant_could_escape_with_it() {
-        type Change = fn(&mut VmSettings);
-        let plain: Change = |_| {};
-        let limited: Change = |own| own.cpu.max = Some(Cores::whole(2));
-        let billed: Change = |own| own.budget.cpu.per_day = Some(Hours(10));
-        for (tags, is_listed, change, expected) in [
-            ("web", false, plain, false),
-            ("no-autoscale", false, plain, true),
-            ("no-autoscale", false, billed, true),
-            ("no-autoscale", true, plain, true),
-            // Whoever can add this tag can also remove the other one.
-            ("autoscale no-autoscale", false, limited, true),
-            ("autoscale no-autoscale", false, billed, false),
-            ("autoscale! no-autoscale", false, plain, false),
-            ("no-autoscale", true, limited, false),
-            ("no-autoscale!", true, limited, true),
-            ("autoscale! no-autoscale!", false, billed, true),
+        let plain: Change = |_, _| {};
+        let capped: Change = |own, _| own.cpu.max = Some(Cores::whole(2));
+        let billed: Change = |own, _| own.budget.cpu.per_day = Some(Hours(10));
+        assert_eq!(answer("web", true, billed), (false, None));
+        for (tags, is_listed, change, ignored) in [
+            ("no-autoscale", false, plain, None),
+            ("no-autoscale", true, plain, None),
+            // The settings do not apply to a guest that has not opted in.
+            ("no-autoscale", false, billed, None),
+            ("no-autoscale", false, capped, None),
+            ("autoscale no-autoscale", false, plain, None),
+            ("autoscale no-autoscale", false, billed, Some(Billed)),
+            (
+                "autoscale no-autoscale",
+                false,
+                capped,
+                Some(MaximumBelowSize),
+            ),
+            ("no-autoscale", true, capped, Some(MaximumBelowSize)),
+            (
+                "autoscale! no-autoscale",
+                false,
+                plain,
+                Some(RegisteredOptIn),
+            ),
+            ("no-autoscale!", true, capped, None),
+            ("autoscale! no-autoscale!", false, billed, None),
         ] {
             assert_eq!(
-                is_excluded(tags, is_listed, change),
-                expected,
+                answer(tags, is_listed, change),
+                (ignored.is_none(), ignored),
                 "{tags}, listed: {is_listed}"
             );
+        }
+    }
+
+    #[test]
+    fn only_an_admins_maximum_below_the_configured_size_overrides_the_tag() {
+        fn limit(own: &mut VmSettings, size: &mut GuestSize, by: Actor) {
+            let (least, most) = (Cores::whole(1), Cores::whole(8));
+            own.allow.cpu.max = Some(Span { least, most });
+            size.limits.cpu = Some(UserLimit {
+                min: None,
+                max: Some(least),
+                until: None,
+                by,
+            });
+        }
+        fn manage(size: &mut GuestSize, gib: u64) {
+            let max = Some(Bound::Size(Mib::gib(gib)));
+            size.limits.admin.memory = Some(RequestedLimits { min: None, max });
+        }
+        let cases: [(&str, Change, bool); 11] = [
+            (
+                "growth",
+                |own, _| own.relative.cpu_max = percent(200),
+                false,
+            ),
+            ("half", |own, _| own.relative.memory_max = percent(50), true),
+            (
+                "the vCPUs",
+                |own, _| own.cpu.max = Some(Cores::whole(4)),
+                false,
+            ),
+            (
+                "less memory",
+                |own, _| own.memory.max = Some(Mib::gib(3)),
+                true,
+            ),
+            (
+                "the CPU limit",
+                |own, size| {
+                    own.cpu.max = Some(Cores::whole(2));
+                    size.configured.cpulimit = own.cpu.max;
+                },
+                false,
+            ),
+            (
+                "the size without the overhead of a ceiling",
+                |own, size| {
+                    own.memory.max = Some(Mib::gib(4));
+                    let options = &mut size.configured;
+                    options.before_prepare.memory = Some((options.memory, None, None));
+                    options.memory = Mib::gib(8);
+                    (options.balloon, options.shares) = (Some(Mib(4198)), Some(0));
+                },
+                false,
+            ),
+            (
+                "a window",
+                |own, _| {
+                    own.schedule.push(Window {
+                        name: "night".to_owned(),
+                        days: Days::ALL,
+                        from: TimeOfDay::new(0, 0).unwrap(),
+                        to: TimeOfDay::new(6, 0).unwrap(),
+                        sets: Overrides {
+                            cpu_max: Some(Cores::whole(2)),
+                            ..Overrides::default()
+                        },
+                    });
+                },
+                true,
+            ),
+            ("less by manage", |_, size| manage(size, 2), true),
+            (
+                "more by manage",
+                |own, size| {
+                    own.memory.max = Some(Mib::gib(2));
+                    manage(size, 8);
+                },
+                false,
+            ),
+            (
+                "root's limit",
+                |own, size| limit(own, size, Actor::Root),
+                true,
+            ),
+            (
+                "a user's limit",
+                |own, size| limit(own, size, Actor::Pve("alice@pve".to_owned())),
+                false,
+            ),
+        ];
+        for (name, change, is_ignored) in cases {
+            let ignored = is_ignored.then_some(MaximumBelowSize);
+            let answer = answer("no-autoscale", true, change);
+            assert_eq!(answer, (!is_ignored, ignored), "{name}");
         }
     }
 }

@@ -89,7 +89,7 @@ pub use command::{
 pub use configured::{ConfiguredOptions, SizeOption, SizeValue};
 pub use correction::Correction;
 pub use event::{Day, Event, EventKind, Severity, VmRef};
-pub use exclusion::{EXCLUDING_TAG, Exclusion};
+pub use exclusion::{EXCLUDING_TAG, Exclusion, GuestSize, IgnoredTag, has_excluding_tag};
 pub use figures::{
     Ages, Boundary, Failures, Figures, Slots, TICK_LIMITS, TickTimes, UnresponsiveParts,
 };

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Selection, Settings, VmId, VmSettings};
+use super::{GuestSize, Selection, Settings, VmId, VmSettings};
 
 /// The rules that select the managed guests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,9 +87,9 @@ pub struct Membership {
     /// Whether a release has taken the guest out of `select.vms`. A tag can still opt it in.
     #[serde(skip)]
     pub is_released: bool,
-    /// Whether `manage`, `limits` or `hint` has stored settings for the guest.
+    /// The configured size and the stored limits of a guest with the tag `no-autoscale`.
     #[serde(skip)]
-    pub has_user_settings: bool,
+    pub size: Option<Box<GuestSize>>,
 }
 
 /// The properties by which a guest is selected.

@@ -422,7 +422,11 @@ impl Settings {
     }
 
     /// The settings from the guest's own section, with the profile of the section or else of the tag.
-    fn settings_of(&self, vm: VmId, tagged: Option<&str>) -> Result<&VmSettings, String> {
+    pub(crate) fn settings_of(
+        &self,
+        vm: VmId,
+        tagged: Option<&str>,
+    ) -> Result<&VmSettings, String> {
         let entry = self.vms.get(&vm);
         let profile = entry
             .and_then(|entry| entry.profile.as_deref())

@@ -8,7 +8,8 @@ use vm_autoscale_host::clock;
 use vm_autoscale_host::file::read_text;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    AutoBallooned, GuestKind, NodeName, OtherNode, Percent, Reading, Source, VmId,
+    AutoBallooned, GuestKind, GuestSize, NodeName, OtherNode, Percent, Reading, Selector, Source,
+    VmId, has_excluding_tag,
 };
 use vm_autoscale_pve::pmxcfs::{self, Counters};
 use vm_autoscale_pve::vmlist::VmList;
@@ -27,8 +28,20 @@ pub(super) struct OptionalFiles {
     pub(super) other_nodes: bool,
     /// The pools and registered tags.
     pub(super) membership: bool,
-    /// The guests that are released or have stored limits. Each tick reads them, because a release must hold at once.
+    /// The guests that are released. Each tick reads them, because a release must hold at once.
     pub(super) released: bool,
+}
+
+/// Reads the sizes of guests with the tag `no-autoscale`. They come from the cluster's records, which this crate does not know.
+pub type ReadSizes = fn(&Layout, &[VmId]) -> BTreeMap<VmId, GuestSize>;
+
+/// The last sizes of the guests that have opted in, and also have the tag `no-autoscale`.
+#[derive(Debug, Default)]
+struct TaggedSizes {
+    read_at: Option<Instant>,
+    /// The configurations at that time.
+    configs: Vec<(VmId, Arc<VmConfig>)>,
+    sizes: BTreeMap<VmId, GuestSize>,
 }
 
 /// The result of one reading of /etc/pve.
@@ -81,6 +94,7 @@ pub(super) struct Files {
     known: BTreeMap<VmId, (NodeName, Option<u64>, Arc<VmConfig>)>,
     others: OtherNodes,
     datacenter: Option<(Instant, Datacenter)>,
+    tagged: TaggedSizes,
     ballooning_target: Percent,
 }
 
@@ -93,6 +107,7 @@ impl Files {
             known: BTreeMap::new(),
             others: OtherNodes::default(),
             datacenter: None,
+            tagged: TaggedSizes::default(),
             ballooning_target: AutoBallooned::DEFAULT_TARGET,
         }
     }
@@ -121,6 +136,40 @@ impl Files {
             quorate: pmxcfs::quorate(&self.layout).map_err(|e| e.to_string()),
             vms,
         }
+    }
+
+    /// Adds the sizes of those guests of `node` to `listing` that `selector` selects, and that have the tag `no-autoscale`. They are read
+    /// again when a configuration changes, and as often as the pools. Blocks.
+    pub(super) fn add_sizes(
+        &mut self,
+        mut listing: Listing,
+        (node, selector): (&NodeName, &Selector),
+        read: ReadSizes,
+    ) -> Listing {
+        let Ok(guests) = &listing.vms else {
+            return listing;
+        };
+        let tagged = |(vm, guest): (&VmId, &GuestEntry)| {
+            let config = guest.config.as_ref().ok().or(guest.last.as_ref())?;
+            let is_tagged = guest.owner == *node && has_excluding_tag(&config.tags);
+            (is_tagged && selector.selects(&listing.datacenter.candidate(*vm, config)))
+                .then(|| (*vm, Arc::clone(config)))
+        };
+        let configs = Vec::from_iter(guests.iter().filter_map(tagged));
+        let last = &mut self.tagged;
+        if last.configs != configs
+            || last
+                .read_at
+                .is_none_or(|at| at.elapsed() >= DATACENTER_EVERY)
+        {
+            let ids = Vec::from_iter(configs.iter().map(|(vm, _)| *vm));
+            // A guest whose records cannot be read keeps its last size.
+            last.sizes.retain(|vm, _| ids.contains(vm));
+            last.sizes.extend(read(&self.layout, &ids));
+            (last.read_at, last.configs) = (Some(Instant::now()), configs);
+        }
+        listing.datacenter = listing.datacenter.with_sizes(last.sizes.clone());
+        listing
     }
 
     /// Reads the pools, the registered tags and the ballooning target again if they are due.

@@ -29,6 +29,7 @@ mod workers;
 pub use assemble::{DaemonInputs, Readings};
 pub use blocking_worker::BlockingWorker;
 pub use container::read_container;
+pub use files::ReadSizes;
 pub use inspect::{
     AUTO_BALLOONING, ContainerReadings, Inspection, VmReadings, inspect, inspect_as_configured,
     moved_balloon, reduced_balloon, start_nodes,

@@ -24,7 +24,7 @@ use super::assemble::{DaemonInputs, Readings};
 use super::blocking_worker::BlockingWorker;
 use super::clock::{OwnClock, TimePoint};
 use super::container::{ContainerReading, WatchedContainer};
-use super::files::{Files, GuestEntry, Listing, OptionalFiles};
+use super::files::{Files, GuestEntry, Listing, OptionalFiles, ReadSizes};
 use super::late::Undelivered;
 use super::monitors::{Monitors, Question};
 use super::node::Node;
@@ -42,6 +42,7 @@ pub struct Observer {
     clock: OwnClock,
     dimm_limits: DimmLimits,
     files: BlockingWorker<Files, Listing>,
+    read_sizes: ReadSizes,
     /// The last answer of /etc/pve: its time, whether it accepts writes, and the other nodes.
     answer: Option<(Instant, Reading<bool>, Reading<Vec<OtherNode>>)>,
     /// The guests at the last successful reading of /etc/pve.
@@ -81,11 +82,12 @@ pub struct Observer {
 
 impl Observer {
     /// Creates an observer for `node`. The present runtime runs its queries to QEMU and `pvesh`.
-    pub fn new(layout: Layout, node: NodeName) -> Self {
+    pub fn new(layout: Layout, node: NodeName, read_sizes: ReadSizes) -> Self {
         Self {
             clock: OwnClock::start(),
             dimm_limits: DimmLimits::read(&layout),
             files: BlockingWorker::new(Files::new(layout.clone())),
+            read_sizes,
             answer: None,
             listed: Arc::default(),
             datacenter: Datacenter::default(),
@@ -277,7 +279,7 @@ impl Observer {
         running_changes: &BTreeMap<VmId, Vec<RunningChange>>,
     ) -> Readings {
         // 1. /etc/pve: the guests and their configurations.
-        let (quorate, others) = self.read_files(needed(settings)).await;
+        let (quorate, others) = self.read_files(settings).await;
         let selected_guests = self.selected_guests(settings);
         let own = self.own_configs(&selected_guests);
         // 2. The kernel, and the QEMU monitors that are due.

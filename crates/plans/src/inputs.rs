@@ -77,7 +77,7 @@ impl<F> Inputs<'_, F> {
 
     /// The reason why no command but an undo may change the guest, if it is excluded.
     pub(crate) fn exclusion(&self) -> Result<Option<String>, Refusal> {
-        let why = self.settings.exclusion_from_commands(&self.candidate()?);
+        let why = self.settings.exclusion(&self.candidate()?);
         Ok(why.map(|why| format!("it is excluded: {why}")))
     }
 }

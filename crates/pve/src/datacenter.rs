@@ -1,6 +1,5 @@
 //! Reads the datacenter's information about VMs: their resource pools (`user.cfg`), the registered tags
-//! (`datacenter.cfg`) and which guests are released or have stored limits. A user who can only edit a guest's options
-//! changes none of these.
+//! (`datacenter.cfg`) and which guests are released. A user who can only edit a guest's options changes none of these.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,7 +10,7 @@ use super::config_file::VmConfig;
 use super::pmxcfs::{self, PmxcfsError};
 use vm_autoscale_host::ReadError;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{Candidate, Membership, Select, VmId};
+use vm_autoscale_model::{Candidate, GuestSize, Membership, Select, VmId, has_excluding_tag};
 
 /// The resource pools of VMs, and the rules for tags.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -22,7 +21,8 @@ pub struct Datacenter {
     registered_tags: BTreeSet<String>,
     user_tags: UserTags,
     released: BTreeSet<VmId>,
-    with_user_settings: BTreeSet<VmId>,
+    /// See [`Self::with_sizes`].
+    sizes: BTreeMap<VmId, GuestSize>,
 }
 
 /// The tags that users without `Sys.Modify` on `/` can add and remove, unless they are registered.
@@ -70,20 +70,23 @@ impl Datacenter {
         Ok(datacenter)
     }
 
+    /// Adds the `sizes` of guests with the tag `no-autoscale`. Any other guest with that tag counts with the size in its file.
+    #[must_use]
+    pub fn with_sizes(self, sizes: BTreeMap<VmId, GuestSize>) -> Self {
+        Self { sizes, ..self }
+    }
+
     /// The guests that a release has taken out of `select.vms`.
     pub fn released(&self) -> impl Iterator<Item = VmId> {
         self.released.iter().copied()
     }
 
-    /// Reads again which guests are released, and which have stored limits or hints.
+    /// Reads again which guests are released.
     ///
     /// # Errors
     /// A directory exists but cannot be read.
     pub fn refresh_guests(&mut self, layout: &Layout) -> Result<(), PmxcfsError> {
-        self.released = guests_in(layout.released_dir(), |name| name.strip_suffix(".json"))?;
-        // A file that is being replaced is listed with its temporary name.
-        self.with_user_settings =
-            guests_in(layout.user_settings_dir(), |name| name.split('.').next())?;
+        self.released = guests_in(layout.released_dir())?;
         Ok(())
     }
 
@@ -91,9 +94,14 @@ impl Datacenter {
     pub fn member(&self, vm: VmId, config: &VmConfig) -> Membership {
         let tags = config.tags_as_written.iter();
         let registered = tags.filter(|tag| self.registered_tags.contains(*tag));
+        let in_file = || GuestSize {
+            configured: config.configured_options(),
+            ..GuestSize::default()
+        };
+        let size = || Box::new(self.sizes.get(&vm).cloned().unwrap_or_else(in_file));
         Membership {
             is_released: self.released.contains(&vm),
-            has_user_settings: self.with_user_settings.contains(&vm),
+            size: has_excluding_tag(&config.tags).then(size),
             pool: self.pools.get(&vm).cloned(),
             registered_tags: registered.map(|tag| tag.to_ascii_lowercase()).collect(),
         }
@@ -161,9 +169,15 @@ impl Datacenter {
     }
 }
 
-/// The guests that have a file in the directory `path`. `vmid` finds the number in the name of a file.
-fn guests_in(path: PathBuf, vmid: fn(&str) -> Option<&str>) -> Result<BTreeSet<VmId>, ReadError> {
-    let guest = |file: &fs::DirEntry| vmid(file.file_name().to_str()?)?.parse::<VmId>().ok();
+/// The guests that have a file in the directory `path`.
+fn guests_in(path: PathBuf) -> Result<BTreeSet<VmId>, ReadError> {
+    let guest = |file: &fs::DirEntry| {
+        file.file_name()
+            .to_str()?
+            .strip_suffix(".json")?
+            .parse::<VmId>()
+            .ok()
+    };
     match fs::read_dir(&path).and_then(|files| files.collect::<io::Result<Vec<_>>>()) {
         Ok(files) => Ok(files.iter().filter_map(guest).collect()),
         Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {

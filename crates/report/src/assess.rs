@@ -179,7 +179,7 @@ impl Assessor {
             memory.missing.extend(reading.memory_need.clone().err());
         }
 
-        let excluded = self.settings.exclusion_from_commands(&candidate).is_some();
+        let excluded = self.settings.exclusion(&candidate).is_some();
         if excluded {
             (cpu, memory) = (without_advice(cpu), without_advice(memory));
         }

@@ -14,6 +14,7 @@ mod past;
 mod preview;
 mod resize;
 mod sampler;
+mod sizes;
 mod verdicts;
 pub mod words;
 
@@ -23,6 +24,7 @@ pub use local::{one_guest, this_node};
 pub use page::page;
 pub use preview::preview_rightsize;
 pub use sampler::Sampler;
+pub use sizes::{read_datacenter, tagged_sizes};
 
 #[cfg(test)]
 mod tests;

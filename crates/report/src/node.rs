@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::read_datacenter;
 use vm_autoscale_cluster::{
     FilesError, HaStatus, Mounted, OwnedConfig, SharedFiles, VmFacts, facts_path,
     read_user_settings, rightsized,
@@ -76,7 +77,7 @@ impl NodeFacts {
                     .min()?
             }),
             ha: HaStatus::read(&files).ok(),
-            datacenter: Datacenter::read(layout).unwrap_or_default(),
+            datacenter: read_datacenter(layout, guests).unwrap_or_default(),
             baselines: guests.iter().filter_map(baseline).collect(),
             overheads: with_ceiling.iter().filter_map(overhead).collect(),
             rightsized: guests.iter().filter_map(mark).collect(),

@@ -5,6 +5,7 @@ use std::cell::LazyCell;
 use std::sync::Arc;
 
 use super::assess::rightsize_command;
+use super::read_datacenter;
 use vm_autoscale_cluster::{Mounted, OwnedConfig, Resize, may_fail_over};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
@@ -12,7 +13,6 @@ use vm_autoscale_model::report::{GuestNeed, NeedReport, NoAdvice};
 use vm_autoscale_model::{GuestKind, MemoryAccount, NodeName, Resource, Settings};
 use vm_autoscale_observe::{VmReadings, read_container, start_nodes};
 use vm_autoscale_plans::{CommandReadings, GuestCommand, Inputs, Needed, Refusal, Rightsize};
-use vm_autoscale_pve::Datacenter;
 
 /// Withdraws the advice for those guests of `node` that `rightsize` would leave out. `account` may block. Advice stays if a
 /// reading fails, because the command reads everything again.
@@ -26,7 +26,8 @@ pub async fn preview_rightsize(
     let preview = move || {
         let files = Mounted::new(layout.clone()).for_one_pass();
         let account = LazyCell::new(|| account(&layout, &node, &settings));
-        let datacenter = LazyCell::new(|| Datacenter::read(&layout).unwrap_or_default());
+        let ids = Vec::from_iter(guests.iter().filter(|it| has_advice(it)).map(|it| it.vmid));
+        let datacenter = LazyCell::new(|| read_datacenter(&layout, &ids).unwrap_or_default());
         for need in guests
             .iter_mut()
             .filter(|it| it.node == node && has_advice(it))

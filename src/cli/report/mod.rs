@@ -129,12 +129,13 @@ pub(super) fn assess(
         .map(|guest| LocalGuest::read(layout, &node, guest.id, guest.kind));
     let guests: Vec<LocalGuest> = guests.collect();
     let settings = read_active_settings(layout).ok().map(Arc::new);
+    let ids = Vec::from_iter(guests.iter().map(|guest| guest.id));
+    let datacenter = vm_autoscale_report::read_datacenter(layout, &ids).unwrap_or_default();
     let managed = settings
         .as_ref()
-        .map(|settings| managed(layout, settings, &guests))
+        .map(|settings| managed(&datacenter, settings, &guests))
         .unwrap_or_default();
 
-    let datacenter = Datacenter::read(layout).unwrap_or_default();
     let may_ask = |guest: &&LocalGuest| {
         args.guest_agent
             || settings
@@ -182,8 +183,7 @@ pub(super) fn assess(
 }
 
 /// Those of `guests` that have opted in.
-fn managed(layout: &Layout, settings: &Settings, guests: &[LocalGuest]) -> BTreeSet<VmId> {
-    let datacenter = Datacenter::read(layout).unwrap_or_default();
+fn managed(datacenter: &Datacenter, settings: &Settings, guests: &[LocalGuest]) -> BTreeSet<VmId> {
     let has_opted_in = |guest: &&LocalGuest| {
         let candidate = guest
             .config

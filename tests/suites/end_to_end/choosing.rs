@@ -99,23 +99,56 @@ fn pools_names_ranges_and_tags_select_and_exclude() {
 }
 
 #[test]
-fn the_excluding_tag_ends_the_limits_of_manage_only_if_it_is_registered() {
-    let node = Node::with([Vm::new(101).tags(""), Vm::new(102).tags("")]);
-    node.write_config(&format!("{QUICK}select: {{vms: [101-102]}}\n"));
+fn the_excluding_tag_ends_a_maximum_below_the_configured_size_only_if_it_is_registered() {
+    let vm = |id| Vm::new(id).tags("").vcpus(4);
+    let node = Node::with([vm(101), vm(102), vm(103)]);
+    let config = "select: {vms: [101-103]}\nvms: {103: {cpu: {max: 200%}}}\n";
+    node.write_config(&format!("{QUICK}{config}"));
     let daemon = node.daemon();
-    eventually("both are managed", || managed(&daemon) == [101, 102]);
-    node.agent(["manage", "101", "--cpu", "1..2"]).succeeded();
-    for vm in ["101", "102"] {
+    eventually("all are managed", || managed(&daemon) == [101, 102, 103]);
+    node.agent(["manage", "101", "--cpu", "2..2"]).succeeded();
+    node.agent(["manage", "102", "--cpu", "1..6"]).succeeded();
+    // The file then has the maximum, and only the agent's record has the configured size.
+    eventually("the maximum applies", || {
+        node.conf(101).contains("vcpus: 2\n")
+    });
+    for vm in ["101", "102", "103"] {
         node.qm(["set", vm, "--tags", "no-autoscale"]).succeeded();
     }
-    eventually("only the VM with limits stays", || {
+    eventually("only the VM with the low maximum stays", || {
         managed(&daemon) == [101]
     });
-    let doctor = node.agent(["doctor", "101"]).stdout;
-    assert!(
-        doctor.contains("no-autoscale stops only `rightsize` and `prepare`"),
+
+    let ignored = "the tag no-autoscale has no effect, because the guest has a maximum below its configured size";
+    let doctor = node.agent(["doctor"]).stdout;
+    assert_eq!(
+        doctor.matches("no-autoscale has no effect").count(),
+        1,
         "{doctor}"
     );
+    for (vm, is_excluded) in [("101", false), ("102", true), ("103", true)] {
+        let report = node.agent(["report", vm, "--output-format", "json"]).stdout;
+        let compact = report.replace(' ', "");
+        assert_eq!(
+            compact.contains("\"excluded\":true"),
+            is_excluded,
+            "{report}"
+        );
+        let prepared = node.agent(["prepare", vm, "--yes"]);
+        assert_eq!(
+            prepared.stderr.contains("it is excluded"),
+            is_excluded,
+            "{prepared:?}"
+        );
+    }
+    let log = daemon.log();
+    assert!(log.contains(&format!("VM 101: {ignored}")), "{log}");
+    assert_eq!(
+        log.matches("no-autoscale has no effect").count(),
+        1,
+        "{log}"
+    );
+    assert_eq!(node.vm(101).vcpus, 2);
 
     node.write("etc/pve/datacenter.cfg", "registered-tags: no-autoscale\n");
     eventually("it is excluded", || managed(&daemon).is_empty());

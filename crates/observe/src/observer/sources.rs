@@ -4,16 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::Observer;
+use super::{Observer, needed};
 use crate::clock::TimePoint;
 use crate::container::{ContainerReading, HostSize, WatchedContainer};
-use crate::files::{Files, GuestEntry, OptionalFiles};
+use crate::files::{Files, GuestEntry};
 use crate::monitors::Question;
 use crate::other_guests::{self, OtherGuest, OtherReading};
 use crate::reader::{Depth, Numbers, Reader};
 use crate::workers::Results;
 use vm_autoscale_model::{
-    Boundary, HostView, MemoryDemand, OtherNode, Power, Reading, Source, Unselected, VmId, VmView,
+    Boundary, HostView, MemoryDemand, OtherNode, Power, Reading, Selector, Settings, Source,
+    Unselected, VmId, VmView,
 };
 use vm_autoscale_pve::VmConfig;
 
@@ -181,9 +182,14 @@ impl Observer {
     /// /etc/pve is slow, the last answer stays valid for a moment.
     pub(super) async fn read_files(
         &mut self,
-        needed: OptionalFiles,
+        settings: &Settings,
     ) -> (Reading<bool>, Reading<Vec<OtherNode>>) {
-        let read = move |files: &mut Files| files.read_listing(needed);
+        let (needed, selector) = (needed(settings), Selector::of(settings));
+        let (node, read_sizes) = (self.node.clone(), self.read_sizes);
+        let read = move |files: &mut Files| {
+            let listing = files.read_listing(needed);
+            files.add_sizes(listing, (&node, &selector), read_sizes)
+        };
         // The wait is short if an earlier answer can take the place of this one until the tick has ended.
         let last = self.answer_valid_for(REST_OF_TICK);
         let limit = last.as_ref().map_or(FIRST_LIMIT, |_| FILES_LIMIT);
@@ -299,14 +305,16 @@ mod tests {
         fs::write(layout.members(), &members).unwrap();
         fs::copy(recordings.join("etc-pve-version.txt"), layout.version()).unwrap();
         fs::write(layout.vmlist(), r#"{"version":1,"ids":{}}"#).unwrap();
-        let mut observer = Observer::new(layout.clone(), "vm".parse().unwrap());
-        let (answer, _) = observer.read_files(OptionalFiles::default()).await;
+        let mut observer = Observer::new(layout.clone(), "vm".parse().unwrap(), |_, _| {
+            BTreeMap::new()
+        });
+        let (answer, _) = observer.read_files(&Settings::default()).await;
         assert_eq!(answer.get(), Some(true), "{answer:?}");
 
         // Opening a pipe for reading blocks until another process opens it for writing.
         fs::remove_file(layout.members()).unwrap();
         mkfifo(&layout.members(), Mode::S_IRWXU).unwrap();
-        let (meanwhile, _) = observer.read_files(OptionalFiles::default()).await;
+        let (meanwhile, _) = observer.read_files(&Settings::default()).await;
         let is_waiting = !observer.files.is_idle();
         fs::write(layout.members(), &members).unwrap();
         assert_eq!(meanwhile.get(), Some(true), "{meanwhile:?}");
@@ -319,7 +327,7 @@ mod tests {
             .await
             .unwrap();
         observer.answer.as_mut().unwrap().0 = Instant::now() - (ANSWER_VALID - REST_OF_TICK);
-        let (after_long_wait, _) = observer.read_files(OptionalFiles::default()).await;
+        let (after_long_wait, _) = observer.read_files(&Settings::default()).await;
         fs::write(layout.members(), &members).unwrap();
         assert_eq!(after_long_wait.get(), None);
     }
