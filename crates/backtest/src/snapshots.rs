@@ -186,9 +186,8 @@ impl SimulatedNode {
                 limit.map_or(vcpus, |limit| limit.min(vcpus))
             }
             Resource::Memory => {
-                let actual = vm.memory.balloon.actual.get();
-                actual
-                    .or(vm.memory.ceiling.get())
+                let has = vm.memory.allocated().get();
+                has.or(vm.memory.ceiling.get())
                     .unwrap_or(Mib::ZERO)
                     .as_f64()
             }

@@ -89,7 +89,7 @@ pub(super) fn unmanageable(vm: &VmView, resource: Resource, snapshot: &Snapshot)
         return Some(Reason::Template);
     }
     // A release can wait for hours, so a guest that needs its reclaimed memory gets it sooner.
-    let has = vm.memory.balloon.actual.get().or(vm.memory.ceiling.get());
+    let has = vm.memory.allocated().get().or(vm.memory.ceiling.get());
     let is_reduced = has.is_some_and(|has| has < vm.configured_options.most_memory());
     if let Some(Hold::Release { why }) = &vm.hold
         && !(resource == Resource::Memory && is_reduced)

@@ -367,10 +367,7 @@ impl RunningVm {
             let online = Cores::whole(vcpus.saturating_sub(vm.cpu.idle).max(1));
             i64::from(limit.map_or(online, |limit| limit.min(online)).as_milli())
         });
-        let memory = match vm.memory.balloon.device {
-            true => &vm.memory.balloon.actual,
-            false => &vm.memory.ceiling,
-        };
+        let memory = vm.memory.allocated();
         let memory = memory.get().filter(|_| is_valid(memory.age(snapshot.at)));
         Some(Self {
             guest: Guest::from(vm),

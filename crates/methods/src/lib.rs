@@ -113,13 +113,14 @@ fn cpulimit(vm: &VmView) -> MethodState {
     }
 }
 
-/// The memory that the guest can use, without DIMMs that it has not brought online.
+/// The memory that the guest can use, without DIMMs that it has not brought online. It is unknown while the position of the balloon is.
 fn usable(vm: &VmView) -> Reading<Mib> {
-    allocated_memory(vm).map(|given| vm.memory.usable(given))
+    let given = balloon_position(vm).zip(vm.memory.allocated().clone());
+    given.map(|(_, given)| vm.memory.usable(given))
 }
 
-/// The memory that QEMU gives the guest: the size of the balloon, or all memory if there is no balloon.
-fn allocated_memory(vm: &VmView) -> Reading<Mib> {
+/// The size of the balloon, or all memory if there is no balloon.
+fn balloon_position(vm: &VmView) -> Reading<Mib> {
     let total = vm.memory.ceiling.clone().named("memory ceiling");
     if !vm.memory.balloon.device {
         return total;
@@ -139,7 +140,7 @@ fn balloon(vm: &VmView) -> MethodState {
     MethodState {
         method: Method::Balloon,
         capability: vm.can.balloon.clone(),
-        position: allocated_memory(vm).map(Amount::Memory),
+        position: balloon_position(vm).map(Amount::Memory),
         allocation: usable.map(Amount::Memory),
         ceiling: Amount::Memory(vm.memory.usable(total.min(vm.memory.configured)).max(has)),
         stops: Stops::Every(BALLOON_GRAIN.into()),

@@ -373,6 +373,15 @@ pub struct MemoryView {
 }
 
 impl MemoryView {
+    /// The memory that QEMU gives the guest now: what its balloon leaves, or all memory without a balloon. For a container, its limit.
+    pub fn allocated(&self) -> &Reading<Mib> {
+        if self.balloon.device {
+            &self.balloon.actual
+        } else {
+            &self.ceiling
+        }
+    }
+
     /// The part of `given` that the guest can use. `given` is the memory that QEMU gives it.
     pub fn usable(&self, given: Mib) -> Mib {
         given.saturating_sub(self.offline.unwrap_or_default())
@@ -390,7 +399,7 @@ pub struct Balloon {
     pub most: Option<Mib>,
     /// `shares` of the active configuration. Only 0 keeps pvestatd from moving the balloon.
     pub shares: Option<u32>,
-    /// The memory that the guest can use now, as QEMU reports it.
+    /// The memory that the balloon leaves, as QEMU reports it. For the size of the guest, use [`MemoryView::allocated`].
     pub actual: Reading<Mib>,
     /// Whether the running guest takes memory out of the balloon before it kills a program (QEMU's `deflate-on-oom`).
     /// `actual` then rises above `configured` without a change.

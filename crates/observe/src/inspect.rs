@@ -278,10 +278,10 @@ impl VmReadings {
     /// The reason why the need is unknown.
     pub fn need(&self, config: &VmConfig) -> Result<Mib, String> {
         let answers = self.answers.clone().ok_or(CapabilityCause::NotRunning)??;
-        let both = answers.balloon?.zip(answers.guest_stats?);
-        let (balloon, stats) = both.ok_or(CapabilityCause::NoBalloonDevice)?;
+        let both = answers.allocated()?.zip(answers.guest_stats?);
+        let (allocated, stats) = both.ok_or(CapabilityCause::NoBalloonDevice)?;
         let mut tracker = StatsTracker::new(GuestSystem::of(config, self.deflates_on_oom));
-        match guest::need((balloon.actual, None), &stats, self.at, &mut tracker) {
+        match guest::need((allocated, None), &stats, self.at, &mut tracker) {
             Reading::Known { value, .. } => Ok(value.need),
             Reading::Unknown(why) => Err(why),
         }

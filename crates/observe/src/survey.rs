@@ -125,10 +125,16 @@ impl GuestReading {
     /// The state of a managed guest, which the observer has read already.
     pub fn of_view(guest: LocalGuest, view: &VmView) -> Self {
         let configured = Self::unmeasured(guest, view.power.clone());
+        // Without a balloon, the size comes from the file, as that of an unmanaged guest.
+        let reported = view
+            .memory
+            .allocated()
+            .get()
+            .filter(|_| view.memory.balloon.device);
         Self {
             cores: configured.cores.or(view.cpu.vcpus.get().map(Cores::whole)),
             cpu_need: view.cpu.usage.value().map(|usage| usage.mean),
-            memory: view.memory.balloon.actual.get().or(configured.memory),
+            memory: reported.or(configured.memory),
             memory_need: match &view.memory.need {
                 Reading::Known { value, .. } if !value.includes_cache => Ok(value.need),
                 Reading::Known { .. } => Err(CapabilityCause::NoMemoryStatistics.into()),
@@ -320,6 +326,7 @@ async fn read_monitor(
     reading.cache_misses = counters.cache_misses.per_second();
     let is_stopped = (reading.guest.config.as_ref())
         .is_ok_and(|config| crate::vm::is_only_backup(config, &answers));
+    let allocated = answers.allocated();
     if let Some(status) = answers.status.ok().filter(|status| !status.running) {
         let why = format!("the VM has the state {}", status.word);
         reading.cpu_need = None;
@@ -330,12 +337,12 @@ async fn read_monitor(
         };
         return Err(why);
     }
-    let both = answers.balloon?.zip(answers.guest_stats?);
-    let (balloon, stats) = both.ok_or(CapabilityCause::NoBalloonDevice)?;
-    reading.memory = Some(balloon.actual);
+    let both = allocated?.zip(answers.guest_stats?);
+    let (allocated, stats) = both.ok_or(CapabilityCause::NoBalloonDevice)?;
+    reading.memory = Some(allocated);
     reading.may_be_cache = system == GuestSystem::Linux && own_cache(&stats).is_some();
     match guest::need(
-        (balloon.actual, answers.memory.ok()),
+        (allocated, answers.memory.ok()),
         &stats,
         clock::now(),
         &mut counters.statistics,

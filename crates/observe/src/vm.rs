@@ -162,19 +162,12 @@ impl VmTracker {
 
     /// The need of the guest according to the last answers of QEMU.
     pub(super) fn memory_need(&self, point: TimePoint) -> Option<MemoryNeed> {
-        let (
-            _,
-            Ok(Answers {
-                balloon: Ok(Some(balloon)),
-                guest_stats: Ok(Some(stats)),
-                memory,
-                ..
-            }),
-        ) = self.answers.as_ref()?
-        else {
-            return None;
-        };
-        let given = (balloon.actual, memory.as_ref().ok().copied());
+        let answers = self.answers.as_ref()?.1.as_ref().ok()?;
+        let stats = answers.guest_stats.as_ref().ok()?.as_ref()?;
+        let given = (
+            answers.allocated().ok()??,
+            answers.memory.as_ref().ok().copied(),
+        );
         guest::need(given, stats, point.own, &mut self.tracker.clone())
             .value()
             .cloned()

@@ -82,6 +82,10 @@ fn present_size(vm: &VmView, resource: Resource) -> Option<Size> {
     let memory = &vm.memory;
     match resource {
         Resource::Cpu => vm.cpu.vcpus.get().map(|vcpus| Cores::whole(vcpus).into()),
-        Resource::Memory => (memory.balloon.actual.get().or(memory.ceiling.get())).map(Size::from),
+        Resource::Memory => memory
+            .allocated()
+            .get()
+            .or(memory.ceiling.get())
+            .map(Size::from),
     }
 }

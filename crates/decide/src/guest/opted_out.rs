@@ -69,15 +69,9 @@ fn is_automatic(own: &VmSettings, resource: Resource) -> bool {
 /// Whether this tick would show it if the agent had left `vm` below its configured size. A stopped guest has the agent's values only in
 /// its file, and is judged after its start.
 fn is_size_known(vm: &VmView, snapshot: &Snapshot) -> bool {
-    let memory = &vm.memory;
     let is_read = match vm.power {
         Power::Stopped => vm.set_by_agent.is_empty(),
         Power::Running => {
-            let size = if memory.balloon.device {
-                &memory.balloon.actual
-            } else {
-                &memory.ceiling
-            };
             // The balloon of a rebooting guest is empty until its driver runs.
             let boots = vm.kind() == GuestKind::Qemu
                 && vm
@@ -85,7 +79,7 @@ fn is_size_known(vm: &VmView, snapshot: &Snapshot) -> bool {
                     .balloon
                     .obstacle()
                     .is_some_and(|cause| !cause.is_ordinary());
-            size.get().is_some() && vm.cpu.vcpus.get().is_some() && !boots
+            vm.memory.allocated().get().is_some() && vm.cpu.vcpus.get().is_some() && !boots
         }
         Power::Suspended(_) | Power::Unknown(_) => false,
     };

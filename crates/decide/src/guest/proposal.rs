@@ -395,9 +395,9 @@ fn allocation(vm: &VmView, resource: Resource) -> Reading<Amount> {
                 .map(|vcpus| Amount::Cpu(cores(*vcpus)))
         }
         Resource::Memory if vm.memory.balloon.device => {
-            let given = vm.memory.balloon.actual.clone();
+            let given = vm.memory.allocated().clone();
             given.map(|given| Amount::Memory(vm.memory.usable(given)))
         }
-        Resource::Memory => vm.memory.ceiling.clone().map(Amount::Memory),
+        Resource::Memory => vm.memory.allocated().clone().map(Amount::Memory),
     }
 }

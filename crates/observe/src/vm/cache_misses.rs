@@ -69,12 +69,12 @@ impl CacheMisses {
 
     /// Adds the answers that QEMU gave at `now`.
     pub(crate) fn record(&mut self, now: Moment, answers: &Answers, system: GuestSystem) {
-        let (Ok(Some(balloon)), Ok(Some(stats))) = (&answers.balloon, &answers.guest_stats) else {
+        let (Ok(Some(size)), Ok(Some(stats))) = (answers.allocated(), &answers.guest_stats) else {
             return;
         };
         let is_windows = system == GuestSystem::Windows;
-        let had = self.size.unwrap_or(balloon.actual);
-        let unfilled = (self.unfilled + balloon.actual).saturating_sub(had);
+        let had = self.size.unwrap_or(size);
+        let unfilled = (self.unfilled + size).saturating_sub(had);
         self.unfilled = if is_windows { unfilled } else { Mib::ZERO };
         let reads = answers.disk_reads.clone().and_then(Result::ok);
         let counters = reads.map(|reads| Counters {
@@ -82,7 +82,7 @@ impl CacheMisses {
             reread: reads.bytes,
         });
         let is_full = is_windows || is_cache_full(stats);
-        self.record_counters(now, balloon.actual, is_full, counters);
+        self.record_counters(now, size, is_full, counters);
     }
 
     /// Adds a reading of a guest with this `size`. `counters` is `None` unless they were due and could be read.

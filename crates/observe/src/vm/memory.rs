@@ -90,19 +90,17 @@ impl VmTracker {
             Ok(size) => Reading::known(size, at, Source::Qemu),
             Err(why) => Reading::Unknown(why),
         };
-        let balloon = answers
-            .balloon
-            .and_then(|b| b.ok_or_else(|| CapabilityCause::NoBalloonDevice.to_string()));
-        let stats = answers
-            .guest_stats
-            .and_then(|s| s.ok_or_else(|| CapabilityCause::NoBalloonDevice.to_string()));
+        let no_device = || CapabilityCause::NoBalloonDevice.to_string();
+        let allocated = answers.allocated().and_then(|it| it.ok_or_else(no_device));
+        let balloon = answers.balloon.and_then(|it| it.ok_or_else(no_device));
+        let stats = answers.guest_stats.and_then(|it| it.ok_or_else(no_device));
         let dimms = answers.memory.as_ref().ok().copied();
         memory.ceiling = known(answers.memory.map(MemorySize::total));
-        memory.balloon.actual = known(balloon.clone().map(|b| b.actual));
+        memory.balloon.actual = known(balloon.map(|b| b.actual));
         // The guest's own statistics are the best source of the need; `reported_memory` is the fallback.
-        memory.need = match (balloon, stats) {
-            (Ok(balloon), Ok(stats)) => {
-                let given = (balloon.actual, dimms);
+        memory.need = match (allocated, stats) {
+            (Ok(allocated), Ok(stats)) => {
+                let given = (allocated, dimms);
                 let need = guest::need(given, &stats, point.own, &mut self.tracker);
                 memory.killed = self.tracker.kills();
                 memory.offline = dimms.and_then(|dimms| self.tracker.offline(dimms));

@@ -103,7 +103,7 @@ impl VmTracker {
             guest_cache,
             // Memory that the node has swapped out or merged is not free.
             occupied: view.touched.get()?,
-            given: view.balloon.actual.get()?,
+            given: view.allocated().get()?,
         };
         self.spikes.add(at, occupation)
     }

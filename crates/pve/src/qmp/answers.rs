@@ -66,6 +66,15 @@ pub enum CutOff {
 }
 
 impl Answers {
+    /// The memory that the guest has now; `None` without a balloon device. A snapshot has it as `MemoryView::allocated`.
+    ///
+    /// # Errors
+    /// QEMU has not answered the query.
+    pub fn allocated(&self) -> QueryResult<Option<Mib>> {
+        let balloon = self.balloon.as_ref().map_err(String::clone)?;
+        Ok(balloon.as_ref().map(|balloon| balloon.actual))
+    }
+
     /// Whether the connection ended before [`Questions::SIZES`] were answered.
     pub fn are_cut_off(&self) -> bool {
         self.cut_off.is_some()
@@ -137,7 +146,7 @@ pub struct Vcpu {
 /// The balloon (`query-balloon`, with the additions of Proxmox VE).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 pub struct Balloon {
-    /// The memory that the guest can use now.
+    /// The memory that the balloon leaves. For the size of the guest, use [`Answers::allocated`].
     #[serde(deserialize_with = "mib")]
     pub actual: Mib,
     /// The memory that the guest could use with an empty balloon, including DIMMs. Only the QEMU of Proxmox VE
