@@ -18,6 +18,7 @@ use vm_autoscale_model::report::{
 use vm_autoscale_model::{ConfiguredOptions, Cores, Mib, Moment, Power, Settings};
 use vm_autoscale_observe::{GuestReading, LocalGuest};
 use vm_autoscale_pve::VmConfig;
+use vm_autoscale_pve::ladder::DimmLimits;
 
 const QUARTER: Duration = Duration::from_secs(900);
 const WEEK: u32 = 7 * 96;
@@ -39,6 +40,8 @@ struct Case {
     /// The configured options of a managed guest.
     configured: Option<ConfiguredOptions>,
     cpu_maximum: Option<(Moment, f64)>,
+    /// The address bits of the node's CPUs.
+    address_bits: Option<u32>,
 }
 
 fn quarter(index: u32) -> Moment {
@@ -69,6 +72,7 @@ fn case(config: &str, cores: f64, mib: u64) -> Case {
         rightsized: None,
         configured: None,
         cpu_maximum: None,
+        address_bits: None,
         cpu: week(cores, config.cores_given().as_f64()),
         memory: week(mib as f64, config.memory.as_f64()),
         reading: GuestReading {
@@ -89,6 +93,10 @@ impl Case {
             cpus: Some(16),
             fewest_cpus: Some(16),
             memory: Some(Mib::gib(64)),
+            dimms: DimmLimits {
+                address_bits: self.address_bits,
+                ..DimmLimits::default()
+            },
             ..NodeFacts::default()
         };
         let assessor = Assessor {

@@ -69,6 +69,18 @@ fn a_minimum_is_a_floor_for_an_unmanaged_guest_and_makes_none_grow() {
 }
 
 #[test]
+fn only_the_largest_size_that_starts_can_be_below_the_minimum() {
+    // With 36 address bits, Proxmox VE refuses more than 32 GiB with memory hotplug.
+    for (address_bits, size) in [(36, 32_768.0), (46, 35_840.0)] {
+        let mut case = case("memory: 27648\nhotplug: memory\nnuma: 1\n", 0.5, 1000);
+        case.memory[0].peak = 25_000.0;
+        case.address_bits = Some(address_bits);
+        case.set_minimum(Bound::Size(Mib(32_901)));
+        assert_eq!(case.assess().memory.size, Some(size), "{address_bits}");
+    }
+}
+
+#[test]
 fn a_second_cut_needs_a_week_at_the_new_size_and_keeps_the_percentage_of_the_old_one() {
     let mut case = case(PLAIN, 1.5, 1000);
     case.rightsized = Some(Rightsized {
@@ -118,7 +130,8 @@ proptest! {
             "ostype: l26\n", "ostype: win11\n", "hotplug: memory\nnuma: 1\n", "sockets: 2\nnuma: 1\n", "hugepages: 1024\n",
             "rootfs: local:1\n",
         ]),
-        gib in 1u64..100,
+        // The node has 64 GiB. With memory hotplug, the largest size also depends on its address bits.
+        (gib, (address_bits, most_by_dimms)) in (1u64..100, prop::sample::select(vec![(36, 32_768.0), (46, 64_512.0)])),
         // Thousandths of the configured memory.
         need in 1u64..1000,
         peaks in prop::collection::vec((0..WEEK as usize, 0u64..1000), 0..3),
@@ -134,6 +147,8 @@ proptest! {
         let tags = if is_excluded { "tags: no-autoscale\n" } else { "" };
         let config = format!("cores: 4\nmemory: {own}\n{options}{tags}");
         let mut case = case(&config, 1.5, part(need) as u64);
+        case.address_bits = Some(address_bits);
+        let largest = if options.contains("hotplug") { most_by_dimms } else { 65_536.0 };
         let is_container = case.reading.guest.kind == GuestKind::Lxc;
         let mut floor = part(need);
         for (index, peak) in peaks {
@@ -159,9 +174,9 @@ proptest! {
 
         let (guest, own) = (case.assess(), own as f64);
         let memory = &guest.memory;
-        // `least` is what a named container gets. The configured size is no change, and the node has 64 GiB.
+        // `least` is what a named container gets. The configured size is no change.
         for size in [memory.size, memory.advised, memory.least.filter(|least| *least < own)].into_iter().flatten() {
-            prop_assert!(size == own || size >= floor || (size > own && size == 65_536.0), "{size} < {floor}: {memory:?}");
+            prop_assert!(size == own || size >= floor || (size > own && size == largest), "{size} < {floor}: {memory:?}");
         }
         let most_taken = if is_container { 0.0 } else { own / 2.0 };
         prop_assert!(memory.advised.is_none_or(|size| size >= own - most_taken), "{memory:?}");
