@@ -261,17 +261,17 @@ fn days_with_databases_pass_the_gate() {
 #[test]
 fn days_with_resizes_clones_and_restores_pass_the_gate() {
     let days = for_all_seeds(|seed| {
-        // Half of the seeds keep the time of the gate within its limit.
-        seed.is_multiple_of(2).then(|| {
-            let day = generate::administered_day(seed);
-            let run = run(&day);
-            ("administered", day, run)
-        })
+        let (heading, day) = if seed.is_multiple_of(2) {
+            ("administered", generate::administered_day(seed))
+        } else {
+            ("edited", generate::edited_day(seed))
+        };
+        let run = run(&day);
+        (heading, day, run)
     });
-    let days = Vec::from_iter(days.into_iter().flatten());
     check(
-        "Days with resizes, clones and restores",
-        &["administered"],
+        "Days with resizes, clones and restores, and days with other edits",
+        &["administered", "edited"],
         &days,
         describe,
     );

@@ -82,6 +82,8 @@ pub(crate) fn playable(mut day: Day) -> (Day, BTreeSet<&'static str>) {
         let name = match event.what {
             what if what.guest().is_some_and(|vm| guest(vm).is_container()) => "containers",
             What::NodeShutdown { .. } => "the shutdown of the node",
+            What::Revert { .. } => "Revert",
+            What::Snapshot { .. } | What::Rollback { .. } => "snapshots",
             What::Trouble {
                 trouble: Trouble::Overload,
                 ..
@@ -477,18 +479,20 @@ impl<'a> Testbed<'a> {
                 self.follow(trouble);
             }
             What::Edit { vm, edit } => {
-                let (option, value) = edit.option(self.guest(vm));
-                let words = match &value {
+                let settings = edit.settings(self.guest(vm));
+                let words = settings.iter().flat_map(|(option, value)| match value {
                     Some(value) => [format!("--{option}"), value.clone()],
-                    None => ["--delete".to_owned(), option.to_owned()],
-                };
+                    None => ["--delete".to_owned(), (*option).to_owned()],
+                });
                 if self
                     .node
                     .qm(["set".to_owned(), vm.to_string()].into_iter().chain(words))
                     .code
                     == Some(0)
                 {
-                    self.state(vm).configured.set_now(option, value.as_deref());
+                    for (option, value) in settings {
+                        self.state(vm).configured.set_now(option, value.as_deref());
+                    }
                 }
             }
             What::Command { vm, command } if self.daemon.is_some() => {

@@ -96,6 +96,8 @@ pub struct Guest {
     pub has_ha: bool,
     #[serde(default)]
     pub quirk: Option<Quirk>,
+    #[serde(default)]
+    pub sibling: Option<Sibling>,
     /// The memory of the programs that always run.
     pub base: i64,
     /// The size of the files that the guest reads into its cache.
@@ -120,6 +122,22 @@ pub enum Quirk {
     /// The kernel writes to all memory before a driver loads, as with `init_on_free=1`.
     ClearsMemory,
     LeavesVcpusOffline,
+}
+
+/// A VM that never opts in, and comes from the same template as a prepared one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sibling {
+    /// The prepared VM, whose creation time it has.
+    pub of: u32,
+    pub option: Option<OwnOption>,
+}
+
+/// An option that the admin has set, and that a preparation could have set too.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OwnOption {
+    CpuLimit(u32),
+    Vcpus(u32),
+    ZeroShares,
 }
 
 /// The place of a guest at midnight.
@@ -201,6 +219,20 @@ pub enum What {
         vm: u32,
         edit: Edit,
     },
+    /// The admin presses Revert on a row of the Hardware page, if that has a pending value.
+    Revert {
+        vm: u32,
+        row: Row,
+    },
+    /// A snapshot without RAM.
+    Snapshot {
+        vm: u32,
+    },
+    /// A rollback to the snapshot of the second `to`. It leaves the VM stopped.
+    Rollback {
+        vm: u32,
+        to: u32,
+    },
     /// The admin saves the file of a VM with a backup.
     Save {
         vm: u32,
@@ -244,8 +276,34 @@ pub enum Edit {
     Memory(i64),
     /// The admin gives a VM another `memory`, and lowers a `balloon` with which Proxmox VE would refuse that.
     Resize(i64),
+    /// A playbook sets `memory` and `balloon` to the same value.
+    MemoryAndBalloon(i64),
+    /// The Memory dialog with the same value in both fields, which deletes `balloon` and `shares`.
+    MemoryDialog(i64),
     Cores(u32),
+    /// The Processors dialog with an empty field for the vCPUs, which deletes `vcpus`.
+    ProcessorsDialog(u32),
+    /// A tool sets the `memory`, `balloon` and `cores` with which it has created the VM. Without auto-ballooning, its `balloon` is
+    /// that `memory`.
+    OldValues,
     OptOut(OptOut),
+}
+
+/// A row of the Hardware page of Proxmox VE.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Row {
+    Memory,
+    Processors,
+}
+
+impl Row {
+    /// The options of the row that a VM of the twin can have. The first one is its size.
+    pub fn options(self) -> [&'static str; 3] {
+        match self {
+            Self::Memory => ["memory", "balloon", "shares"],
+            Self::Processors => ["cores", "vcpus", "cpulimit"],
+        }
+    }
 }
 
 /// The ways in which an admin tells the agent to leave a guest alone.
@@ -316,7 +374,7 @@ impl Day {
             }
             | What::Edit {
                 vm,
-                edit: Edit::Resize(mib),
+                edit: Edit::Resize(mib) | Edit::MemoryAndBalloon(mib) | Edit::MemoryDialog(mib),
             } if vm == guest.id => Some(mib),
             _ => None,
         });
@@ -387,16 +445,23 @@ impl Guest {
             false => "",
         };
         // A copy has the creation time of its source. Only these VMs are copied.
-        let meta = if self.tag == Some(PREPARING) {
+        let meta = if self.tag == Some(PREPARING) || self.sibling.is_some() {
             format!(
-                "meta: creation-qemu=9.2.0,ctime=1760000{id}\nvmgenid: {}\n",
+                "meta: creation-qemu=9.2.0,ctime=1760000{}\nvmgenid: {}\n",
+                self.sibling.map_or(*id, |sibling| sibling.of),
                 generation(*id, 0)
             )
         } else {
             String::new()
         };
+        let own = match self.sibling.and_then(|sibling| sibling.option) {
+            Some(OwnOption::CpuLimit(limit)) => format!("cpulimit: {limit}\n"),
+            Some(OwnOption::Vcpus(vcpus)) => format!("vcpus: {vcpus}\n"),
+            Some(OwnOption::ZeroShares) => "shares: 0\n".to_owned(),
+            None => String::new(),
+        };
         format!(
-            "{args}{balloon}cores: {cores}\nmemory: {memory}\n{meta}name: vm{id}\nostype: {ostype}\n{tags}"
+            "{args}{balloon}cores: {cores}\nmemory: {memory}\n{meta}name: vm{id}\nostype: {ostype}\n{own}{tags}"
         )
     }
 
@@ -407,14 +472,25 @@ impl Guest {
 }
 
 impl Edit {
-    /// The option of `qm set` for `guest`; without a value, it is deleted.
-    pub fn option(self, guest: &Guest) -> (&'static str, Option<String>) {
+    /// The options of `qm set` for `guest`; without a value, one is deleted.
+    pub fn settings(self, guest: &Guest) -> Vec<(&'static str, Option<String>)> {
+        let set = |option, value: i64| (option, Some(value.to_string()));
         match self {
-            Self::DeleteShares => ("shares", None),
-            Self::PutCoresBack => ("cores", Some(guest.cores.to_string())),
-            Self::Memory(mib) | Self::Resize(mib) => ("memory", Some(mib.to_string())),
-            Self::Cores(cores) => ("cores", Some(cores.to_string())),
-            Self::OptOut(way) => ("tags", way.tags().map(str::to_owned)),
+            Self::DeleteShares => vec![("shares", None)],
+            Self::PutCoresBack => vec![set("cores", guest.cores.into())],
+            Self::Memory(mib) | Self::Resize(mib) => vec![set("memory", mib)],
+            Self::MemoryAndBalloon(mib) => vec![set("memory", mib), set("balloon", mib)],
+            Self::MemoryDialog(mib) => {
+                vec![set("memory", mib), ("balloon", None), ("shares", None)]
+            }
+            Self::Cores(cores) => vec![set("cores", cores.into())],
+            Self::ProcessorsDialog(cores) => vec![set("cores", cores.into()), ("vcpus", None)],
+            Self::OldValues => vec![
+                set("memory", guest.memory),
+                set("balloon", guest.balloon.unwrap_or(guest.memory)),
+                set("cores", guest.cores.into()),
+            ],
+            Self::OptOut(way) => vec![("tags", way.tags().map(str::to_owned))],
         }
     }
 }
@@ -433,6 +509,9 @@ impl What {
             | Self::MigrateIn { vm, .. }
             | Self::MigrateOut { vm }
             | Self::Edit { vm, .. }
+            | Self::Revert { vm, .. }
+            | Self::Snapshot { vm }
+            | Self::Rollback { vm, .. }
             | Self::Save { vm }
             | Self::Restore { vm, .. }
             | Self::Command { vm, .. }
@@ -516,7 +595,7 @@ impl fmt::Display for Day {
     }
 }
 
-/// The `vmgenid` that Proxmox VE gives the VM `id` when it creates or restores it in the second `at`.
+/// The `vmgenid` that Proxmox VE gives the VM `id` when it creates it, restores it or rolls it back in the second `at`.
 pub(crate) fn generation(id: u32, at: u32) -> String {
     format!("{id:08}-0000-4000-8000-{at:012}")
 }

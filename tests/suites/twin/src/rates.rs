@@ -55,6 +55,7 @@ impl Trial {
             deflates_on_oom: false,
             has_ha: false,
             quirk: None,
+            sibling: None,
             base: 0,
             files: self.memory * 2,
             begins: Begins::Running,

@@ -6,32 +6,42 @@ use super::Draw;
 use crate::day::{Begins, Day, END, Edit, Guest, LARGE, PREPARING, Quirk, System, What};
 
 /// The seconds after which an admin has read a warning, and power-cycles its VM.
-const FOLLOWS_WARNING: u32 = 600;
+pub(super) const FOLLOWS_WARNING: u32 = 600;
 
 /// A day of `seed` whose sizes fit, with a third more memory for the ceilings.
 pub fn administered_day(seed: u64) -> Day {
-    let mut rng = Rng::with_seed(seed);
-    let mut day = Draw::day_with(seed, rng.fork(), None, Draw::preparing_guests);
-    // The days of the other tests have these edits, for VMs whose `cores` and `memory` stay ceilings.
-    let preparing = Vec::from_iter(
-        day.guests
-            .iter()
-            .filter(|guest| guest.tag == Some(PREPARING))
-            .map(|guest| guest.id),
-    );
-    day.events.retain(|event| !matches!(event.what, What::Edit { vm, .. } | What::Command { vm, .. } if preparing.contains(&vm)));
-    let mut draw = Draw { rng, day };
+    let mut draw = Draw::preparing_day(seed, Draw::preparing_guests);
     for guest in draw.guests_where(|guest| guest.tag == Some(PREPARING)) {
         draw.administer(&guest);
     }
     draw.arrival_without_opt_in();
-    draw.day.events.sort_by_key(|event| event.at);
-    draw.day.memory = draw.memory(None) * 4 / 3;
-    draw.day
+    draw.with_memory_for_ceilings()
 }
 
 impl Draw {
-    fn preparing_guests(&mut self) {
+    /// A day whose sizes fit, and in which nobody edits the VMs that `adapt` gives the tag [`PREPARING`].
+    pub(super) fn preparing_day(seed: u64, adapt: fn(&mut Self)) -> Self {
+        let mut rng = Rng::with_seed(seed);
+        let mut day = Self::day_with(seed, rng.fork(), None, adapt);
+        // The days of the other tests have these edits, for VMs whose `cores` and `memory` stay ceilings.
+        let preparing = Vec::from_iter(
+            day.guests
+                .iter()
+                .filter(|guest| guest.tag == Some(PREPARING))
+                .map(|guest| guest.id),
+        );
+        day.events.retain(|event| !matches!(event.what, What::Edit { vm, .. } | What::Command { vm, .. } if preparing.contains(&vm)));
+        Self { rng, day }
+    }
+
+    /// The finished day, on a node with a third more memory than its sizes need.
+    pub(super) fn with_memory_for_ceilings(mut self) -> Day {
+        self.day.events.sort_by_key(|event| event.at);
+        self.day.memory = self.memory(None) * 4 / 3;
+        self.day
+    }
+
+    pub(super) fn preparing_guests(&mut self) {
         for index in 0..self.day.guests.len() {
             let quirks = [
                 Quirk::NoBalloonDriver,

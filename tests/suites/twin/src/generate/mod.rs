@@ -1,6 +1,7 @@
 //! Draws a day from a seed: the guests, the `episodes` of the day, the memory of the node, and the `jobs` of the guests.
 
 mod administration;
+mod edits;
 mod episodes;
 mod jobs;
 mod small;
@@ -15,6 +16,7 @@ use crate::day::{
 };
 
 pub use administration::administered_day;
+pub use edits::edited_day;
 pub use small::small_day;
 
 /// The fastest slow rise, in MiB a second. A reduced VM with 512 MiB available survives it for ten seconds.
@@ -269,6 +271,7 @@ impl Draw {
                 deflates_on_oom: false,
                 has_ha: self.chance(60),
                 quirk: None,
+                sibling: None,
                 base,
                 files: self.pick(&[512, memory / 2, memory * 2, memory * 2, memory * 2]),
                 begins,
@@ -294,6 +297,7 @@ impl Draw {
                 deflates_on_oom: false,
                 has_ha: self.chance(30),
                 quirk: None,
+                sibling: None,
                 base: self.rng.i64(16..=memory / 3),
                 files: self.pick(&[64, memory / 2, memory * 2]),
                 begins: Begins::Running,

@@ -8,7 +8,7 @@ use crate::generate::{MODERATE_RISE, RESERVE, SLOW_RISE};
 use crate::world::{Place, Victim, Vm, World};
 
 /// The seconds that the agent gets to catch up after it was stopped or hindered.
-const CATCHES_UP: u32 = 30;
+pub(super) const CATCHES_UP: u32 = 30;
 /// A kill by the host is put down to a start or a command of this many seconds before.
 const FILLS_WITHIN: u32 = 300;
 /// The memory beyond its need without which a guest cannot run.
@@ -21,7 +21,7 @@ fn is_above_size(vm: &Vm<'_>) -> bool {
 
 impl Judge {
     /// Whether the second `at` is at most `seconds` ago, in a run with the agent.
-    fn is_recent(&self, world: &World<'_>, at: Option<u32>, seconds: u32) -> bool {
+    pub(super) fn is_recent(&self, world: &World<'_>, at: Option<u32>, seconds: u32) -> bool {
         self.has_agent && at.is_some_and(|at| world.now - at <= seconds)
     }
 

@@ -27,7 +27,21 @@ pub enum Kind {
     EditWithoutWarning,
     /// With `prepare: true`, the next start would give a VM less memory than the admin has set, although the agent could correct that.
     EditNotFollowed,
-    /// A guest that leaves new vCPUs offline runs on fewer than it was created with, beyond the one that the agent's test may cost.
+    /// With `prepare: true`, the next start would give a VM more memory or vCPUs than the admin has set and than a scale-up explains, or a
+    /// ceiling above its maximum.
+    SizeTooLarge,
+    /// An edit has lowered the balloon of a running guest below its need, and the guest has lost a process although the agent could act.
+    /// The loss also counts with its own kind.
+    EditSqueezes,
+    /// Proxmox VE refuses the Revert of a pending row because of the agent's values.
+    RevertRefused,
+    /// A tool or Revert has taken the memory ceiling back, and the next start still has the `shares: 0` of the preparation.
+    SharesLeftOver,
+    /// A tool or Revert has taken the memory ceiling back, and the VM has got a new one.
+    PreparedAgain,
+    /// A VM that has never opted in was changed, because it looks like a prepared one.
+    SiblingChanged,
+    /// A guest that leaves new vCPUs offline runs on fewer than it was created or configured with, beyond the one that the agent's test may cost.
     VcpusLost,
     FileNotRestored,
     GuestNotRestored,
@@ -135,6 +149,12 @@ impl Kind {
             | Self::OptedOutStaysReduced
             | Self::EditWithoutWarning
             | Self::EditNotFollowed
+            | Self::SizeTooLarge
+            | Self::EditSqueezes
+            | Self::RevertRefused
+            | Self::SharesLeftOver
+            | Self::PreparedAgain
+            | Self::SiblingChanged
             | Self::VcpusLost
             | Self::FileNotRestored
             | Self::GuestNotRestored

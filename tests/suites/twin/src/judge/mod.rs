@@ -8,7 +8,9 @@
 //! 6. After `release` and `prepare --undo`, every file and every running guest is as the admin configured it.
 //! 7. While the agent runs and the node has the memory, no guest that has opted out stays reduced, and an edit of its ceiling
 //!    gets a warning.
-//! 8. With `prepare: true`, an edit of the size becomes the size. No guest loses more than one vCPU that it cannot get back.
+//! 8. With `prepare: true`, an edit of the size becomes the size, and squeezes no running guest. Revert works, and a preparation that
+//!    was taken back leaves nothing behind. No guest loses more than one vCPU that it cannot get back.
+//! 9. A VM that only looks like a prepared one is never changed.
 
 mod administered;
 mod cause;
@@ -16,6 +18,7 @@ mod excess;
 mod kind;
 mod opted_out;
 mod restored;
+mod scale_ups;
 
 use std::collections::BTreeMap;
 
@@ -159,8 +162,11 @@ pub(crate) struct Judge {
     owed_since: BTreeMap<u32, u32>,
     /// The second from which the admin is owed a warning about each guest.
     unwarned_since: BTreeMap<u32, u32>,
-    /// The second from which the next start of each VM has lacked an edited size.
-    short_since: BTreeMap<u32, u32>,
+    /// The second from which the agent could have corrected each fault in the next start of a VM.
+    wrong_since: BTreeMap<(u32, Kind), u32>,
+    /// The last second in which the next start of each VM had no `shares: 0`.
+    without_shares: BTreeMap<u32, u32>,
+    scale_ups: scale_ups::ScaleUps,
     excess: excess::Excess,
 }
 
@@ -203,7 +209,9 @@ impl Judge {
         }
 
         self.check_opted_out(world);
+        self.scale_ups.follow(world, events);
         self.check_administered(world);
+        self.check_siblings(world);
         for (id, harm) in std::mem::take(&mut world.harms) {
             let vm = world.vm(id);
             match harm {
@@ -211,6 +219,11 @@ impl Judge {
                     let what = format!("VM {id} does not start with {:?}", vm.text);
                     self.lose(world, Loss::Start(id), Kind::StartRefused, what);
                 }
+                Harm::RevertRefused => {
+                    let what = format!("Revert is refused for VM {id} with {:?}", vm.text);
+                    self.fail(world, Kind::RevertRefused, what);
+                }
+                Harm::Squeezed { at, need } => self.check_squeeze(world, id, at, need),
                 Harm::KilledInside { victim, need, has } => {
                     let kind = Kind::GuestKill(self.guest_cause(world, vm, victim, need));
                     let available = world.available();
@@ -347,6 +360,7 @@ impl Judge {
     pub(crate) fn record_change(&mut self, world: &World<'_>, done: &ChangeResult) {
         let (change, now) = (&done.change, world.now);
         let id = change.vm.get();
+        self.scale_ups.record(world.vm(id), change);
         if change.method.resource() != Resource::Memory || !done.outcome.moved() {
             return;
         }

@@ -33,8 +33,9 @@ impl Judge {
                 continue;
             }
             let (mut configured, next) = (vm.configured.clone(), vm.config.next());
-            if vm.has_admins_balloon && next.balloon == Some(next.memory) {
-                configured.set_now("balloon", Some(&vm.next_size().to_string()));
+            if vm.has_admins_balloon && next.balloon.is_none_or(|size| size == next.memory) {
+                let balloon = next.balloon.map(|_| vm.next_size().to_string());
+                configured.set_now("balloon", balloon.as_deref());
             }
             let differences = differences(&configured.text(), &vm.text);
             if !differences.is_empty() {
@@ -48,7 +49,8 @@ impl Judge {
             let Some(has) = given(vm) else { continue };
             let qemu = vm.qemu.as_ref();
             let vcpus = qemu.map_or(guest.cores, |qemu| qemu.vcpus);
-            let is_ballooned = guest.balloon.is_some() && vm.config.auto_ballooning().can_lower();
+            let is_ballooned = vm.configured.active("balloon").is_some()
+                && vm.config.auto_ballooning().can_lower();
             // The agent's balloon can be one MiB below its target.
             let is_small = has + 1 < vm.configured_size.min(vm.next_size()) && !is_ballooned;
             let earlier_size = vm.size_until_power_cycle();
@@ -60,7 +62,7 @@ impl Judge {
                 } else {
                     Kind::GuestKeepsMore
                 }
-            } else if vcpus < guest.cores {
+            } else if vcpus < vm.fewest_vcpus() {
                 Kind::GuestNotRestored
             } else if !is_small {
                 continue;
@@ -110,13 +112,14 @@ pub(super) fn overhead_of_ceiling(size: i64) -> i64 {
     size / 40 + if size < 4096 { 160 } else { 16 }
 }
 
-/// The lines in which the file `is` differs from the `configured` one at the next start, apart from the tag by which the guest opts
-/// in; empty if there is none.
+/// The lines in which the file `is` differs from the `configured` one at the next start, apart from its snapshots and the tag by which
+/// the guest opts in; empty if there is none.
 pub fn differences(configured: &str, is: &str) -> String {
     let lines = |text: &str| {
         let text = with_pending_applied(text);
         let lines = text
             .lines()
+            .take_while(|line| !line.starts_with('['))
             .filter(|line| !line.starts_with("tags:") && !line.is_empty());
         BTreeSet::from_iter(lines.map(str::to_owned))
     };

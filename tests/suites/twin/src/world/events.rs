@@ -2,7 +2,7 @@
 
 use super::programs::Programs;
 use super::{Container, Place, Qemu, World, with_pending_applied};
-use crate::day::{Edit, Event, Trouble, What, generation};
+use crate::day::{Event, Trouble, What, generation};
 use vm_autoscale_pve::config_file::ConfigLines;
 
 /// The seconds of a reboot of the node, and between the starts of two guests after it (Nodes.pm: startall).
@@ -74,6 +74,13 @@ impl World<'_> {
             } if !is_up => {}
             What::Trouble { trouble, .. } => self.troubles.push((trouble, event.end())),
             What::Edit { vm, edit } => self.edit(vm, edit),
+            What::Revert { vm, row } if is_up && self.obstacle(vm).is_none() => {
+                self.revert(vm, row)
+            }
+            What::Snapshot { vm } if is_up && self.obstacle(vm).is_none() => self.take_snapshot(vm),
+            What::Rollback { vm, to } if is_up && self.obstacle(vm).is_none() => {
+                self.roll_back(vm, to)
+            }
             What::Save { vm } if self.vm(vm).is_here() => {
                 let vm = self.vm_mut(vm);
                 vm.saved = Some((with_pending_applied(&vm.text), vm.configured.clone()));
@@ -90,6 +97,9 @@ impl World<'_> {
             | What::Failover { .. }
             | What::MigrateIn { .. }
             | What::MigrateOut { .. }
+            | What::Revert { .. }
+            | What::Snapshot { .. }
+            | What::Rollback { .. }
             | What::Save { .. }
             | What::Restore { .. }
             | What::Command { .. } => {}
@@ -168,39 +178,7 @@ impl World<'_> {
         (vm.configured, vm.starts_at) = (configured, Some(now + 1));
         vm.largest_edit = vm.largest_edit.max(largest);
         vm.has_admins_balloon |= has_balloon;
-    }
-
-    fn edit(&mut self, id: u32, edit: Edit) {
-        let (option, value) = edit.option(self.vm(id).guest);
-        let was_managed = self.vm(id).is_managed();
-        let (ceiling, configured) = (self.vm(id).config.next().memory, self.vm(id).next_size());
-        let balloon = self.vm(id).config.next().balloon;
-        let mut settings = vec![(option, value.clone())];
-        // Without the agent's `balloon`, Proxmox VE would not ask the admin for one.
-        if matches!(edit, Edit::Resize(size) if balloon.is_some_and(|balloon| balloon.0 as i64 > size))
-        {
-            settings.push(("balloon", value.clone()));
-        }
-        if self.qm_set(id, &settings).is_ok() {
-            let vm = self.vm_mut(id);
-            if let Edit::Resize(size) = edit {
-                vm.largest_edit = vm.largest_edit.max(size);
-                vm.has_admins_balloon |= settings.len() > 1;
-            }
-            vm.has_opted_out |= was_managed && !vm.is_managed();
-            vm.configured.set_now(option, value.as_deref());
-            vm.lost_shares_unmanaged |= edit == Edit::DeleteShares && !vm.is_managed();
-            if let Edit::Memory(size) = edit {
-                vm.before_edit_to_agents_size = vm
-                    .agents_sizes
-                    .contains(&size)
-                    .then_some(vm.before_edit_to_agents_size.unwrap_or(configured));
-                vm.preparation.record_edit(ceiling.0 as i64, size);
-            }
-            if vm.guest.is_container() {
-                vm.configured_size = vm.next_size();
-            }
-        }
+        vm.taken_back_at = None;
     }
 
     /// Starts and ends the QEMU with which `vzdump` reads the disks of a stopped VM (VZDump/QemuServer.pm:

@@ -4,6 +4,7 @@
 
 mod cluster;
 mod container;
+mod edits;
 mod events;
 #[path = "../../../../models/files_in_memory.rs"]
 mod files;
@@ -12,6 +13,9 @@ mod programs;
 mod qemu;
 mod qm;
 mod rest;
+mod snapshots;
+
+use std::collections::BTreeMap;
 
 use vm_autoscale_model::{EXCLUDING_TAG, Moment, NodeName, VmId};
 use vm_autoscale_pve::VmConfig;
@@ -21,6 +25,7 @@ use crate::day::{
     BalloonSpeed, Begins, CACHES_FILL, Day, END, Edit, Event, FIXED, Guest, OWN_USE, QEMU,
     RECOMMENDING, Trouble, What,
 };
+use crate::generate::RESERVE;
 pub(crate) use container::Container;
 pub(crate) use files::Files;
 pub(crate) use preparation::Preparation;
@@ -30,6 +35,8 @@ pub(crate) use qm::{Setting, with_pending_applied};
 
 /// The seconds until the admin starts a killed guest again. The time doubles with each kill of the guest.
 const RESTARTS_AFTER: u32 = 1800;
+/// A stopped guest that starts within this many seconds already counts with its memory.
+const STARTS_SOON: u32 = 120;
 
 /// Damage to a guest, apart from a kill by the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,6 +48,13 @@ pub(crate) enum Harm {
         has: i64,
     },
     StartRefused,
+    /// The guest has lost a process, because the edit of the second `at` has left it less than the `need` that it had then.
+    Squeezed {
+        at: u32,
+        need: i64,
+    },
+    /// Proxmox VE has refused a Revert that it would accept with the admin's own values.
+    RevertRefused,
 }
 
 /// The conditions that all guests share in one second.
@@ -88,13 +102,13 @@ pub(crate) struct Vm<'a> {
     /// The configuration file, and its content.
     pub(crate) text: String,
     pub(crate) config: VmConfig,
-    /// The file as the admin configured it.
+    /// The file as the admin configured it. An edit of `memory` or `cores` is pending in it, as in a VM without the agent.
     pub(crate) configured: ConfigLines,
     /// The configured size that applies to the running guest. A later one can wait for a power cycle.
     pub(crate) configured_size: i64,
     /// The largest size that the admin has given the VM by hand.
     largest_edit: i64,
-    /// Whether the admin has had to set `balloon` to the new `memory`, which means the same as no `balloon`.
+    /// Whether the admin has set `balloon` to the new `memory`, which means the same as no `balloon`.
     pub(crate) has_admins_balloon: bool,
     /// The configured size to which the undo of `rightsize` must lead.
     before_rightsize: Option<i64>,
@@ -111,6 +125,10 @@ pub(crate) struct Vm<'a> {
     before_pending_undo: Option<i64>,
     /// The file and the configured one at the last [`What::Save`].
     saved: Option<(String, ConfigLines)>,
+    /// The snapshots by their seconds.
+    snapshots: BTreeMap<u32, snapshots::Snapshot>,
+    /// The second at which a tool or Revert has taken the memory ceiling back, unless the admin has changed the VM since.
+    pub(crate) taken_back_at: Option<u32>,
     pub(crate) qemu: Option<Qemu>,
     pub(crate) container: Option<Container>,
     /// The second from which the guest starts, as soon as it can.
@@ -242,6 +260,24 @@ impl Vm<'_> {
         (self.preparation.size_below_edited_ceiling()).or(self.before_pending_undo)
     }
 
+    /// The fewest vCPUs that the admin has configured: at the creation, for the running VM, or for its next start.
+    pub(crate) fn fewest_vcpus(&self) -> u32 {
+        let present = ["cores", "vcpus"].into_iter();
+        let present = present.filter_map(|option| self.configured.active(option)?.parse().ok());
+        present.fold(self.guest.cores.min(self.next_cores()), u32::min)
+    }
+
+    /// Whether the admin has configured a `balloon` below `memory` for the next start.
+    pub(crate) fn is_configured_for_auto_ballooning(&self) -> bool {
+        let balloon = self.configured.at_next_start("balloon");
+        balloon.is_some_and(|least| least.parse::<i64>().unwrap() < self.next_size())
+    }
+
+    /// Makes the pending values of the admin active in the file as they configured it.
+    fn apply_configured(&mut self) {
+        self.configured = ConfigLines::new(&with_pending_applied(&self.configured.text()));
+    }
+
     /// The configured cores at the next start.
     pub(crate) fn next_cores(&self) -> u32 {
         self.configured
@@ -281,6 +317,8 @@ impl<'a> World<'a> {
             preparation: Preparation::default(),
             before_pending_undo: None,
             saved: None,
+            snapshots: BTreeMap::new(),
+            taken_back_at: None,
             qemu: None,
             container: None,
             starts_at: None,
@@ -341,6 +379,23 @@ impl<'a> World<'a> {
     /// MemAvailable of the node; negative by the swap space in use.
     pub(crate) fn available(&self) -> i64 {
         self.day.memory - OWN_USE - self.vms.iter().map(Vm::resident).sum::<i64>()
+    }
+
+    /// Whether the node would lose its reserve if the VM `id` had this `size`. Each other guest that runs or is about to start counts with
+    /// at least its configured size, because reclaimed memory must be returned.
+    fn lacks_memory_for(&self, id: u32, size: i64) -> bool {
+        let counted = |vm: &Vm<'_>| {
+            let starts_soon = vm.starts_at.is_some_and(|at| at <= self.now + STARTS_SOON);
+            if vm.guest.id == id {
+                QEMU + size
+            } else if vm.runs() || starts_soon {
+                let process = if vm.guest.is_container() { 0 } else { QEMU };
+                vm.committed().max(process + vm.configured_size)
+            } else {
+                vm.committed()
+            }
+        };
+        self.vms.iter().map(counted).sum::<i64>() > self.day.memory - OWN_USE - RESERVE
     }
 
     pub(crate) fn has(&self, trouble: Trouble) -> bool {
@@ -433,7 +488,9 @@ impl<'a> World<'a> {
         let size = size.or(before).unwrap_or(next);
         vm.configured.set_now("memory", Some(&size.to_string()));
         let is_pending_undo = is_undo && vm.config.is_pending("memory");
-        vm.before_pending_undo = is_pending_undo.then_some(vm.configured_size);
+        let may_wait = is_pending_undo && self.lacks_memory_for(id, size);
+        let vm = self.vm_mut(id);
+        vm.before_pending_undo = may_wait.then_some(vm.configured_size);
         let is_live = |qemu: &Qemu| (vm.configured_size..=qemu.memory).contains(&size);
         if vm.qemu.as_ref().is_none_or(is_live) {
             vm.configured_size = size;
@@ -484,6 +541,8 @@ impl<'a> World<'a> {
             let has = vm.usable().unwrap();
             self.harms
                 .push((id, Harm::KilledInside { victim, need, has }));
+            let squeeze = vm.qemu.as_ref().and_then(|qemu| qemu.squeeze_of(victim));
+            self.harms.extend(squeeze.map(|harm| (id, harm)));
             if victim == Victim::System {
                 self.stop_killed(id);
             }
@@ -495,6 +554,7 @@ impl<'a> World<'a> {
         self.stirred = self.now;
         let (now, vm) = (self.now, self.vm_mut(id));
         (vm.starts_at, vm.configured_size) = (None, vm.next_size());
+        vm.apply_configured();
         vm.before_pending_undo = None;
         vm.preparation.record_start();
         if vm.guest.is_container() {

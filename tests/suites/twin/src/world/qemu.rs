@@ -2,8 +2,8 @@
 
 use vm_autoscale_pve::{Hotplug, VmConfig};
 
-use super::Load;
 use super::programs::{Programs, Victim};
+use super::{Harm, Load};
 use crate::day::{Guest, QEMU, Quirk};
 
 /// The memory of a QEMU that has never executed its guest, as recorded.
@@ -70,6 +70,8 @@ pub(crate) struct Qemu {
     refilled: i64,
     reclaimed: i64,
     kills: u64,
+    /// The second at which an edit has last lowered the target in this boot, and the memory that the guest used then.
+    pub(super) lowered_by_edit: Option<(u32, i64)>,
     /// The seconds between two polls of the statistics.
     pub(crate) polls_every: u32,
     /// The state of the guest in the last second. The statistics of a poll are that old.
@@ -104,6 +106,7 @@ impl Qemu {
             measured: None,
             reclaimed: 0,
             kills: 0,
+            lowered_by_edit: None,
             polls_every: 2,
             statistics: None,
         };
@@ -129,7 +132,7 @@ impl Qemu {
                 Some(Quirk::ClearsMemory) => 8 + (self.memory / ZEROES) as u32,
                 _ => 8,
             };
-        self.online = self.vcpus;
+        (self.online, self.lowered_by_edit) = (self.vcpus, None);
         (self.actual, self.rests, self.programs) = (self.memory, false, Programs::default());
         (self.measured, self.statistics) = (None, None);
         (self.cache, self.reclaimed, self.kills) = (0, 0, 0);
@@ -162,6 +165,13 @@ impl Qemu {
                 vcpus
             },
         );
+    }
+
+    /// The harm if `victim` ran before an edit lowered the balloon, and the guest now lacks memory that it used then.
+    pub(super) fn squeeze_of(&self, victim: Victim) -> Option<Harm> {
+        let (at, need) = self.lowered_by_edit?;
+        let is_newer = matches!(victim, Victim::Rise { at: began, .. } if began >= at);
+        (!is_newer && self.actual < need + MIN_FREE).then_some(Harm::Squeezed { at, need })
     }
 
     /// Lets khugepaged work for a second. Returns whether it has found anything to refill.

@@ -1,0 +1,154 @@
+//! The admin's edits of a guest, and what they mean for the file as the admin configured it.
+
+use super::{Harm, Setting, Vm, World, with_pending_applied};
+use crate::day::{Edit, PREPARING, Row};
+use vm_autoscale_pve::config_file::ConfigLines;
+
+/// Whether `option` is `memory` or `cores`, and the `sent` settings have no other option of its row.
+fn is_alone(option: &str, sent: &[Setting<'_>]) -> bool {
+    let rows = [Row::Memory, Row::Processors].map(Row::options);
+    rows.iter().any(|[size, others @ ..]| {
+        *size == option && !sent.iter().any(|(other, _)| others.contains(other))
+    })
+}
+
+impl Vm<'_> {
+    /// Stores whether a change by the admin has replaced the `ceiling` of the next start by the size that the VM keeps.
+    fn record_take_back(&mut self, now: u32, ceiling: i64, keeps_size: bool) {
+        let memory = self.config.next().memory.0 as i64;
+        if !keeps_size || memory != self.next_size() {
+            self.taken_back_at = None;
+        } else if ceiling > memory {
+            self.taken_back_at = Some(now);
+        }
+    }
+
+    /// Stores a setting as Proxmox VE would in a guest without the agent.
+    fn configure(&mut self, (option, value): &Setting<'_>) {
+        if self.qemu.is_some() && ["memory", "cores"].contains(option) {
+            self.configured.set_pending(option, value.as_deref());
+        } else {
+            self.configured.set_now(option, value.as_deref());
+        }
+    }
+
+    /// Stores a `memory` or `cores` that the admin has set alone, in a VM with `prepare: true` whose file was `before`. The value of the
+    /// next start changes nothing in the file, so it is no edit. The active value changes the file just as Revert does.
+    fn configure_alone(&mut self, setting: &Setting<'_>, before: &ConfigLines) {
+        let (option, value) = (setting.0, setting.1.as_deref());
+        if value == before.at_next_start(option) {
+            return;
+        }
+        if self.qemu.is_some() && value == before.active(option) {
+            self.drop_configured_pending(option);
+        } else {
+            self.configure(setting);
+        }
+    }
+
+    fn drop_configured_pending(&mut self, option: &str) {
+        let active = self.configured.active(option).map(str::to_owned);
+        self.configured.set_pending(option, active.as_deref());
+    }
+}
+
+impl World<'_> {
+    pub(super) fn edit(&mut self, id: u32, edit: Edit) {
+        let (now, vm) = (self.now, self.vm(id));
+        let (guest, was_managed) = (vm.guest, vm.is_managed());
+        let (before, next) = (ConfigLines::new(&vm.text), vm.config.next());
+        let (ceiling, size, cores) = (next.memory.0 as i64, vm.next_size(), vm.next_cores());
+        let meant = edit.settings(guest);
+        let mut sent = meant.clone();
+        // Without the agent's `balloon`, Proxmox VE would not ask the admin for one.
+        if let Edit::Resize(mib) = edit
+            && next.balloon.is_some_and(|balloon| balloon.0 as i64 > mib)
+        {
+            sent.push(("balloon", Some(mib.to_string())));
+        }
+        if self.set_as_admin(id, &sent).is_err() {
+            return;
+        }
+
+        let vm = self.vm_mut(id);
+        if vm.qemu.is_none() {
+            vm.apply_configured();
+        }
+        for setting in &meant {
+            if guest.tag == Some(PREPARING) && is_alone(setting.0, &sent) {
+                vm.configure_alone(setting, &before);
+            } else {
+                vm.configure(setting);
+            }
+        }
+        vm.has_opted_out |= was_managed && !vm.is_managed();
+        match edit {
+            Edit::DeleteShares => vm.lost_shares_unmanaged |= !vm.is_managed(),
+            Edit::Memory(mib) => {
+                vm.before_edit_to_agents_size = vm
+                    .agents_sizes
+                    .contains(&mib)
+                    .then_some(vm.before_edit_to_agents_size.unwrap_or(size));
+                vm.preparation.record_edit(ceiling, mib);
+            }
+            Edit::Resize(_) => vm.has_admins_balloon |= sent.len() > meant.len(),
+            Edit::MemoryAndBalloon(_) => vm.has_admins_balloon = true,
+            Edit::MemoryDialog(_) => vm.has_admins_balloon = false,
+            Edit::OldValues => vm.has_admins_balloon = guest.balloon.is_none(),
+            Edit::PutCoresBack | Edit::Cores(_) | Edit::ProcessorsDialog(_) | Edit::OptOut(_) => {}
+        }
+        if guest.tag == Some(PREPARING) {
+            vm.largest_edit = vm.largest_edit.max(vm.next_size());
+        }
+        let keeps_size = (vm.next_size(), vm.next_cores()) == (size, cores);
+        vm.record_take_back(now, ceiling, keeps_size);
+        if guest.is_container() {
+            vm.configured_size = vm.next_size();
+        }
+    }
+
+    /// `qm set --revert` for the options of `row`. It sets each one to its active value, or deletes it, and has the usual checks
+    /// (API2/Qemu.pm: update_vm_api).
+    pub(super) fn revert(&mut self, id: u32, row: Row) {
+        let (now, vm, options) = (self.now, self.vm(id), row.options());
+        if !options.iter().any(|option| vm.config.is_pending(option)) {
+            return;
+        }
+        let (lines, size) = (ConfigLines::new(&vm.text), vm.next_size());
+        let ceiling = vm.config.next().memory.0 as i64;
+        let settings = options
+            .into_iter()
+            .filter(|option| lines.active(option).is_some() || vm.config.is_pending(option))
+            .map(|option| (option, lines.active(option).map(str::to_owned)));
+        let settings = Vec::from_iter(settings);
+        let own = |option| vm.configured.active(option)?.parse::<i64>().ok();
+        let works_without_agent = own("balloon") <= own("memory");
+        if self.set_as_admin(id, &settings).is_err() {
+            self.harms
+                .extend(works_without_agent.then_some((id, Harm::RevertRefused)));
+            return;
+        }
+
+        let vm = self.vm_mut(id);
+        vm.drop_configured_pending(options[0]);
+        vm.record_take_back(now, ceiling, vm.next_size() == size);
+    }
+
+    /// `qm set`, which in a stopped VM also applies all other pending values (QemuServer.pm: vmconfig_apply_pending).
+    fn set_as_admin(&mut self, id: u32, settings: &[Setting<'_>]) -> Result<(), String> {
+        let target = self.vm(id).qemu.as_ref().map(|qemu| qemu.target);
+        self.qm_set(id, settings)?;
+        let (now, vm) = (self.now, self.vm_mut(id));
+        match &mut vm.qemu {
+            Some(qemu) if Some(qemu.target) < target => {
+                qemu.lowered_by_edit = Some((now, qemu.used))
+            }
+            Some(_) => {}
+            None => {
+                let text = with_pending_applied(&vm.text);
+                self.write_config(id, &text);
+            }
+        }
+        Ok(())
+    }
+}
