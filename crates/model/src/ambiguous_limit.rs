@@ -151,6 +151,7 @@ mod tests {
         before_prepare: crate::BeforePrepare {
             memory: None,
             vcpus: None,
+            has_set_shares: false,
         },
     };
 

@@ -18,6 +18,8 @@ pub struct BeforePrepare {
     pub memory: Option<(Mib, Option<Mib>, Option<u32>)>,
     /// The number of vCPUs; `None` if the CPU limit is the admin's.
     pub vcpus: Option<u32>,
+    /// Whether `shares: 0` is that of `prepare`, also if the admin has edited `balloon` since.
+    pub has_set_shares: bool,
 }
 
 /// The settings with which a VM can get more resources.

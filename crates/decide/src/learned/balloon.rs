@@ -66,6 +66,8 @@ struct Seen {
     configured: Mib,
     /// The `balloon` that the agent's last update of the file writes.
     written: Option<Mib>,
+    /// The size that the guest had before somebody else lowered the target, while the balloon follows that.
+    lowered_from: Option<Mib>,
     /// Whether the agent's last change was a scale-up, and the size has not fallen since.
     is_raised: bool,
     /// Whether the balloon is still on its way to the target since a boot has emptied it.
@@ -135,6 +137,16 @@ impl BalloonState {
         let is_emptied = vm.kind() == GuestKind::Qemu && size == all_memory(vm);
         let has_left = size < before && size < target.size
             || size > before && size > target.size && !deflates && !is_emptied;
+        let is_lowered = if is_edited {
+            size_at_start(vm) < target.size.min(before)
+        } else {
+            size < before && size < target.size && running_targets(vm).next().is_none()
+        };
+        if is_lowered {
+            seen.lowered_from.get_or_insert(target.size.min(before));
+        } else if size > before || now.since(seen.since) >= AT_REST && size <= target.size {
+            seen.lowered_from = None;
+        }
         if vm.memory.auto_ballooning().can_raise() {
             seen.in_doubt = Some(now);
             if size < before {
@@ -217,6 +229,7 @@ impl BalloonState {
         });
 
         seen.is_raised = change.grows();
+        seen.lowered_from = None;
         seen.in_doubt = None;
         if !change.grows() {
             seen.fell = Some(done.at);
@@ -334,6 +347,15 @@ impl BalloonState {
         Some(self.target.as_ref()?.size).filter(|target| seen.size < *target)
     }
 
+    /// The size that `vm` had before somebody else lowered its balloon, and the least that it is known to come to.
+    pub(crate) fn lowered_by_others(&self, vm: &VmView) -> Option<(Mib, Mib)> {
+        let seen = self.seen_of(vm)?;
+        Some((
+            seen.lowered_from?,
+            self.target.as_ref()?.size.min(seen.size),
+        ))
+    }
+
     /// Whether the target of the balloon is still below the memory that the guest has taken.
     pub(crate) fn has_deflated(&self) -> bool {
         self.seen
@@ -437,6 +459,7 @@ impl Seen {
             in_file: vm.memory.balloon.configured,
             configured: Mib::ZERO,
             written: None,
+            lowered_from: None,
             is_raised: false,
             inflates_after_boot: false,
             in_doubt: Some(now),

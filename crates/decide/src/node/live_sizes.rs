@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use vm_autoscale_model::{
-    Change, FileUpdate, GuestKind, LiveSize, Mib, Moment, Reason, Reclaimed, Resource, SetBy, Size,
-    Snapshot, VmView,
+    Change, FileUpdate, GuestKind, Hold, LiveSize, Mib, Moment, Reason, Reclaimed, Resource, SetBy,
+    Size, Snapshot, VmView,
 };
 
 use super::memory::NodeMemory;
@@ -47,6 +47,8 @@ pub(crate) fn live_sizes(
         let Ok(method) = usable_method(vm, memory_method(vm), now, oldest) else {
             continue;
         };
+        all.outdated_shrinks
+            .extend(size_before_edit(vm, &method, state));
         let Some(configured) = known_configured_size(vm, &method, snapshot) else {
             continue;
         };
@@ -113,6 +115,28 @@ pub(crate) fn live_sizes(
     let mut at_stop = returns_at_stop(proposals, node.map_or(Size::ZERO, NodeMemory::spare));
     at_stop.retain(|change| all.live_size(change).is_some_and(|live| !live.is_lasting));
     Reclaimed { at_stop, ..all }
+}
+
+/// The size that a VM gets back at once, because an edit is about to leave it less than it needs. Proxmox VE applies a lower `balloon` to
+/// the running guest only under `shares: 0` (QemuServer.pm: vmconfig_hotplug_pending), so this counts if vm-autoscale has set that.
+fn size_before_edit(
+    vm: &VmView,
+    method: &UsableMethod,
+    state: &ResourceLearned,
+) -> Option<LiveSize> {
+    let (size, lowered) = state.balloon.lowered_by_others(vm)?;
+    let configured = &vm.configured_options;
+    let is_ours = vm.memory.balloon.shares == Some(0)
+        && (configured.shares != Some(0) || configured.before_prepare.has_set_shares);
+    // A release has checked the need before it lowers a balloon.
+    let is_released = matches!(vm.hold, Some(Hold::Release { .. }));
+    (is_ours && !is_released && needs_more(vm, method, lowered.into(), 0.5)).then_some(LiveSize {
+        vm: vm.id,
+        method: method.method,
+        size,
+        is_lasting: false,
+        moving_at: None,
+    })
 }
 
 /// A guest whose balloon or memory limit can move.
