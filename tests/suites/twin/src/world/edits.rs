@@ -71,6 +71,9 @@ impl World<'_> {
         }
 
         let vm = self.vm_mut(id);
+        if sent.iter().any(|(option, _)| *option == "balloon") {
+            vm.balloon_set_at = Some(now);
+        }
         if vm.qemu.is_none() {
             vm.apply_configured();
         }
@@ -130,7 +133,14 @@ impl World<'_> {
         }
 
         let vm = self.vm_mut(id);
-        vm.drop_configured_pending(options[0]);
+        // Proxmox VE has applied the admin's `balloon` at once. Until the agent has reacted, Revert leaves that as the size.
+        let keeps_balloon = row == Row::Memory
+            && vm.config.shares == Some(0)
+            && vm.config.memory_given().0 as i64 == size
+            && vm.balloon_set_at.is_some_and(|at| now <= at + 1);
+        if !keeps_balloon {
+            vm.drop_configured_pending(options[0]);
+        }
         vm.record_take_back(now, ceiling, vm.next_size() == size);
     }
 

@@ -129,6 +129,8 @@ pub(crate) struct Vm<'a> {
     snapshots: BTreeMap<u32, snapshots::Snapshot>,
     /// The second at which a tool or Revert has taken the memory ceiling back, unless the admin has changed the VM since.
     pub(crate) taken_back_at: Option<u32>,
+    /// The second at which the admin has last set `balloon`.
+    balloon_set_at: Option<u32>,
     pub(crate) qemu: Option<Qemu>,
     pub(crate) container: Option<Container>,
     /// The second from which the guest starts, as soon as it can.
@@ -319,6 +321,7 @@ impl<'a> World<'a> {
             saved: None,
             snapshots: BTreeMap::new(),
             taken_back_at: None,
+            balloon_set_at: None,
             qemu: None,
             container: None,
             starts_at: None,
