@@ -95,7 +95,10 @@ fn configured_options(layout: &Layout, vm: &VmState) -> Option<size::Configured>
         let guest = OwnedConfig::read(&files, &node, id).ok()?;
         Some(size::Configured {
             options: guest.configured,
-            overhead: guest.overhead(&files).unwrap_or_default(),
+            overhead: guest
+                .known_preparation(&files)
+                .overhead()
+                .unwrap_or_default(),
         })
     };
     etc_pve::read_with_deadline(layout, read).ok()?

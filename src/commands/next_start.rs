@@ -1,5 +1,5 @@
-//! The check that the agent makes after each change of a guest's configuration. In a managed VM, it repairs its own values
-//! where they no longer fit the next start. It reports all other conflicts as one problem, also for a VM that `prepare` or
+//! The check that the agent makes after each change of a guest's configuration. In a managed VM, it orders a repair of its own
+//! values where they no longer fit the next start. It reports all conflicts as one problem, also for a VM that `prepare` or
 //! `rightsize` has changed without an opt-in. It also finds the pending power cycles that `status` lists.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,11 +9,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Context, Daemon, queue};
-use vm_autoscale_cluster::{Aftermath, GuestState, Mounted, NextStart, Repair};
+use vm_autoscale_cluster::{Aftermath, GuestState, Mounted};
 use vm_autoscale_host::pools;
 use vm_autoscale_model::{GuestAgentUse, Mib, Problem, Reason, Selection, VmId};
+use vm_autoscale_preparation::{NextStart, Repair};
 use vm_autoscale_pve::{Hotplug, VmConfig};
-use vm_autoscale_record::{HourlyWarnings, ReducedCopy, VmState};
+use vm_autoscale_record::{ReducedCopy, VmState};
 
 /// The most VMs in one check, so that it ends within its time limit on a large node.
 const AT_A_TIME: usize = 32;
@@ -29,7 +30,6 @@ pub(super) struct NextStarts {
     /// The last result for each guest.
     found: BTreeMap<VmId, Aftermath>,
     is_running: bool,
-    failures: HourlyWarnings,
 }
 
 impl queue::Queue {
@@ -180,7 +180,7 @@ fn find_due(daemon: &dyn Daemon, checked: &mut BTreeMap<VmId, Checked>) -> Vec<(
     due
 }
 
-/// Reports and repairs what a check has `found`. Other parts report the files that a check cannot read.
+/// Reports what a check has `found`. Other parts report the files that a check cannot read.
 fn follow_up(daemon: &mut dyn Daemon, vm: VmId, state: GuestState, found: Option<Aftermath>) {
     if found
         .as_ref()
@@ -201,31 +201,16 @@ fn follow_up(daemon: &mut dyn Daemon, vm: VmId, state: GuestState, found: Option
         (!sentences.is_empty()).then(|| sentences.join("; ")),
     );
 
-    let is_paused = daemon.state().is_none_or(|state| state.pause.is_some());
-    if found.repairs.is_empty()
-        || !state.is_managed
-        || is_paused
-        || daemon.queue().is_closed
-        || !is_free(daemon, vm)
-    {
-        return;
+    if state.is_managed {
+        let repair = (!found.repairs.is_empty()).then_some(state.doubts_dimms);
+        let queue = daemon.queue();
+        queue.needs_decision |= queue.ranges.order_repair(vm, repair);
     }
-    let executor = daemon.context().executor;
-    let work = async move { executor.repair_next_start(vm, state.doubts_dimms).await };
-    queue::spawn_setting_options(daemon, vm, work, move |daemon, result| match result {
-        Ok(repairs) => log(vm, &repairs),
-        Err(why) => {
-            let failures = &mut daemon.queue().next_starts.failures;
-            failures.warn(&format!(
-                "VM {vm}: the agent cannot repair its values for the next start: {why}"
-            ));
-        }
-    });
 }
 
 /// Writes the `repairs` that were made to the journal.
 pub(super) fn log(vm: VmId, repairs: &[Repair]) {
-    for repair in repairs.iter().filter(|it| !matches!(it, Repair::Undo(..))) {
+    for repair in repairs.iter().filter(|it| it.is_news()) {
         tracing::info!(
             VMID = vm.get(),
             "VM {vm}: {repair}; the configuration is repaired"

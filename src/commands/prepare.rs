@@ -52,15 +52,15 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: PrepareOrd
     });
 }
 
-/// Makes the preparation or the correction that is due in `vm`, and calls `then` with the reason of a failure.
+/// Runs the agent's own `command` for `vm`, and calls `then` with the reason of a failure.
 pub(super) fn start_automatic(
     daemon: &mut dyn Daemon,
     vm: VmId,
+    mut command: Prepare,
     then: impl FnOnce(&mut dyn Daemon, Option<String>) + Send + 'static,
 ) {
     let context = daemon.context();
     let work = async move {
-        let mut command = Prepare::automatic(vm);
         run(&context, vm, &mut command)
             .await
             .map(|()| command.prepared)
@@ -98,7 +98,7 @@ pub(super) fn start_automatic(
 /// Makes the settings that a guest needs to grow while it runs, or only returns them if this `is_preview`.
 ///
 /// # Errors
-/// The guest is not on this node or cannot be read, or `qm` failed.
+/// The guest is not on this node or cannot be read, or its file cannot be written.
 pub(super) async fn prepare(
     context: &Context,
     order: PrepareOrder,
@@ -164,7 +164,9 @@ pub(super) fn detail(prepared: &Prepared) -> String {
         .undone
         .as_ref()
         .map(|it| format!("took back {}", it.restored.join(", ")));
-    let parts = [prepared.command.clone(), deflation, undone];
+    let set = (prepared.set.iter()).map(|setting| format!("{}: {}", setting.option, setting.value));
+    let set = (!prepared.set.is_empty()).then(|| format!("set {}", Vec::from_iter(set).join(", ")));
+    let parts = [set, deflation, undone];
     match prepared.done {
         true => parts.into_iter().flatten().collect::<Vec<_>>().join("; "),
         false => NOTHING_TO_SET.to_owned(),

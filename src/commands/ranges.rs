@@ -1,5 +1,5 @@
-//! Keeps the requested and the reachable range of each managed guest, writes their changes to the journal, and starts the
-//! preparations and the corrections that are due.
+//! Keeps the requested and the reachable range of each managed guest, and writes their changes to the journal. This is also the one
+//! loop that changes the options of a VM by itself: it starts the repairs, the corrections and the preparations that are due.
 //!
 //! A guest is assessed when something has changed on which its ranges depend. That uses the readings of the last tick, and
 //! reads /etc/pve in a thread of its own.
@@ -19,12 +19,14 @@ use vm_autoscale_model::{
     CapabilityCause, ConfiguredOptions, Gap, GuestKind, LastBoot, MemoryAccount, Power, Reason,
     Resource, ScalingRange, Settings, Snapshot, UserLimits, VmId, VmView,
 };
-use vm_autoscale_plans::{Assessment, Due};
+use vm_autoscale_plans::{Assessment, Due, Prepare};
 use vm_autoscale_pve::VmConfig;
 use vm_autoscale_record::{HourlyWarnings, State, without_numbers};
 
 /// The most guests in one pass, so that it ends within its time limit on a large node.
 const AT_A_TIME: usize = 32;
+/// The most repairs and corrections that start in one tick.
+const CORRECTIONS_AT_A_TIME: usize = 4;
 /// The pause after a failed assessment or preparation, and before a guest with a gap is assessed again. A gap also depends on
 /// the other nodes and on the schedule.
 const AGAIN_AFTER: Duration = Duration::from_secs(60);
@@ -59,6 +61,8 @@ struct GuestRanges {
     /// The time since which a range is unknown, as that of the memory is during a boot.
     unknown_since: Option<Instant>,
     due: Option<Due>,
+    /// Whether a repair is due, and whether it must doubt that the guest brings DIMMs online.
+    repair: Option<bool>,
     failed: Option<Instant>,
 }
 
@@ -92,6 +96,14 @@ impl Ranges {
                 vm.ranges = Arc::clone(&guest.ranges);
             }
         }
+    }
+
+    /// Stores the `repair` that `vm` needs; see [`GuestRanges::repair`]. Returns whether that is news.
+    pub(super) fn order_repair(&mut self, vm: VmId, repair: Option<bool>) -> bool {
+        let guest = self.guests.get_mut(&vm);
+        guest.is_some_and(|guest| {
+            std::mem::replace(&mut guest.repair, repair).is_none() && repair.is_some()
+        })
     }
 
     /// Has `vm` assessed again, because a command can have changed its record.
@@ -134,7 +146,7 @@ pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
 
     let now = Instant::now();
     let mut to_assess = Vec::new();
-    let mut to_prepare = None;
+    let mut to_start = Vec::new();
     for vm in snapshot.vms.values().filter(|vm| vm.owner == snapshot.node) {
         let new = || GuestRanges {
             is_from_start: earlier.is_none(),
@@ -144,17 +156,25 @@ pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
         if !is_free(daemon, vm.id) || matches!(vm.power, Power::Unknown(_)) {
             continue;
         }
-        let may_start = |due: Due| {
-            let pause = if due == Due::Correction {
-                CORRECT_AGAIN_AFTER
-            } else {
-                AGAIN_AFTER
+        // A preparation counts the ceilings of the other VMs, so it waits for the one before it.
+        let may_start = |due: &Due| {
+            let (pause, has_turn) = match due {
+                Due::Preparation => (AGAIN_AFTER, !ranges.is_preparing),
+                Due::Repair | Due::Correction => {
+                    (CORRECT_AGAIN_AFTER, to_start.len() < CORRECTIONS_AT_A_TIME)
+                }
             };
-            guest.failed.is_none_or(|failed| now >= failed + pause)
-                && may_prepare(vm, due, snapshot)
+            has_turn
+                && guest.failed.is_none_or(|failed| now >= failed + pause)
+                && may_prepare(vm, *due, snapshot)
         };
-        if to_prepare.is_none() && guest.due.is_some_and(may_start) {
-            to_prepare = Some(vm.id);
+        let mut due = guest
+            .due
+            .into_iter()
+            .chain(guest.repair.map(|_| Due::Repair));
+        if let Some(due) = due.find(may_start) {
+            ranges.is_preparing |= due == Due::Preparation;
+            to_start.push((vm.id, due, guest.repair == Some(true)));
             continue;
         }
         let facts = facts(daemon, vm, snapshot, account.as_ref());
@@ -170,8 +190,8 @@ pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
     }
     ranges.is_running |= !to_assess.is_empty();
     daemon.queue().ranges = ranges;
-    if let Some(vm) = to_prepare {
-        start_preparation(daemon, vm);
+    for (vm, due, doubts_dimms) in to_start {
+        start(daemon, vm, due, doubts_dimms);
     }
     if to_assess.is_empty() {
         return;
@@ -233,19 +253,17 @@ fn may_prepare(vm: &VmView, due: Due, snapshot: &Snapshot) -> bool {
         && vm.hold.is_none()
         && vm.unreadable.is_none()
         && matches!(vm.power, Power::Running | Power::Stopped)
-        && (due == Due::Correction || !vm.cpu.is_booting)
+        && (due != Due::Preparation || !vm.cpu.is_booting)
 }
 
-/// Prepares one VM at a time, which leaves the other slots for `qm` to the scale-ups.
-fn start_preparation(daemon: &mut dyn Daemon, vm: VmId) {
-    if std::mem::replace(&mut daemon.queue().ranges.is_preparing, true) {
-        return;
-    }
-    prepare::start_automatic(daemon, vm, move |daemon, failure| {
+/// Makes the change that is `due` in `vm`.
+fn start(daemon: &mut dyn Daemon, vm: VmId, due: Due, doubts_dimms: bool) {
+    let command = Prepare::automatic(vm, due, doubts_dimms);
+    prepare::start_automatic(daemon, vm, command, move |daemon, failure| {
         let ranges = &mut daemon.queue().ranges;
-        ranges.is_preparing = false;
+        ranges.is_preparing &= due != Due::Preparation;
         if let Some(guest) = ranges.guests.get_mut(&vm) {
-            guest.due = None;
+            (guest.due, guest.repair) = (None, None);
             guest.failed = failure.as_ref().map(|_| Instant::now());
         }
         if let Some(why) = failure
@@ -253,9 +271,13 @@ fn start_preparation(daemon: &mut dyn Daemon, vm: VmId) {
                 .failures
                 .is_new(&format!("{vm} {}", without_numbers(&why)))
         {
+            let failed = match due {
+                Due::Repair => ": the agent cannot repair its values for the next start",
+                Due::Correction | Due::Preparation => " is not prepared",
+            };
             tracing::warn!(
                 VMID = vm.get(),
-                "VM {vm} is not prepared: {why}; the agent tries again within a minute"
+                "VM {vm}{failed}: {why}; the agent tries again within a minute"
             );
         }
     });
@@ -271,6 +293,8 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
     let Some(facts) = &guest.facts else {
         return;
     };
+    let is_new_correction =
+        guest.due.is_none() && guest.failed.is_none() && assessment.due() == Some(Due::Correction);
     guest.due = assessment.due();
     let mut ranges = assessment.reach.ranges;
     if facts.leaves_vcpus_offline {
@@ -309,6 +333,8 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
     let has_gap = ranges.iter().any(|range| range.most < range.max);
     guest.again = guest.again.filter(|_| has_gap || waits);
     guest.ranges = ranges.into();
+    // An edit can be squeezing the guest.
+    daemon.queue().needs_decision |= is_new_correction;
 }
 
 /// Writes `ranges` to the journal, in one line if both have the same level.

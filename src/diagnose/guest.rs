@@ -8,9 +8,7 @@ use super::{Gain, Scaling};
 use crate::commands::account_without_daemon;
 use crate::commands::assess;
 use std::sync::OnceLock;
-use vm_autoscale_cluster::{
-    self as cluster, Aftermath, Conflict, GuestState, Mounted, OwnedConfig,
-};
+use vm_autoscale_cluster::{self as cluster, Aftermath, GuestState, Mounted, OwnedConfig};
 use vm_autoscale_host::NodeMemory;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
@@ -18,6 +16,7 @@ use vm_autoscale_model::{
     ScalingRange, Selection, Setting, Settings, Start, Subject, VmId, VmName, VmSettings,
 };
 use vm_autoscale_observe::{Inspection, inspect_as_configured};
+use vm_autoscale_preparation::Conflict;
 use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs};
 use vm_autoscale_record::State;
 
@@ -173,9 +172,9 @@ pub(super) async fn examine(
     let configured = guest
         .as_ref()
         .map_or_else(|| config.configured_options(), |guest| guest.configured);
-    let base = guest
-        .as_ref()
-        .map_or(configured, |guest| guest.percentage_base(&files));
+    let base = guest.as_ref().map_or(configured, |guest| {
+        guest.known_preparation(&files).percentage_base()
+    });
     let limited = guest
         .as_ref()
         .and_then(|guest| guest.with_limits(&files, own).ok());

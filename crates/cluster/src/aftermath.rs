@@ -1,12 +1,14 @@
 //! What the changes of this program have left open in a guest, whether it is managed or not, and whether it runs or not.
 
 use vm_autoscale_model::{ConfiguredOptions, NodeName, VmId};
+use vm_autoscale_preparation::{Conflict, NextStart, Preparation, place_of_line};
 use vm_autoscale_pve::VmConfig;
 
 use super::authorization::{Denied, read_config_text};
 use super::files::SharedFiles;
 use super::notes::restore_command_from_notes;
-use super::preparation::{NextStart, OwnedConfig, PREPARED, may_be_copy};
+use super::owned_config::OwnedConfig;
+use super::preparation_records::{PREPARED, read_record, record_path};
 
 /// The open ends of one guest.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -28,12 +30,12 @@ pub struct GuestState {
     pub is_managed: bool,
     /// Whether the guest runs.
     pub runs: bool,
-    /// See [`OwnedConfig::next_start`].
+    /// See [`Preparation::next_start`].
     pub doubts_dimms: bool,
 }
 
 impl Aftermath {
-    /// Checks the guest `vm` of `node`. The start of an unmanaged VM without an own or an inherited record is no matter of this program.
+    /// Checks the guest `vm` of `node`. The start of an unmanaged VM without a record or our line is no matter of this program.
     ///
     /// # Errors
     /// The guest is not on the node, or its files cannot be read.
@@ -45,8 +47,10 @@ impl Aftermath {
     ) -> Result<Self, Denied> {
         let text = read_config_text(files, node, vm)?;
         let command = restore_command_from_notes(vm, &text);
-        let is_ours = state.is_managed || files.read(&format!("{PREPARED}/{vm}.json"))?.is_some();
-        if !is_ours && command.is_none() && !may_be_copy(&VmConfig::parse(&text)) {
+        let is_ours = state.is_managed
+            || place_of_line(&text).is_some()
+            || files.read(&record_path(vm))?.is_some();
+        if !is_ours && command.is_none() {
             return Ok(Self::default());
         }
         let guest = OwnedConfig::read(files, node, vm)?;
@@ -57,17 +61,34 @@ impl Aftermath {
         );
         // The agent or `release` restores the size of a guest whose records confirm it.
         let is_confirmed = own.0 > has.0 || own.1 > has.1;
+        let preparation = guest.preparation(files)?;
         let mut found = Self {
             restore_command: command.filter(|_| !is_confirmed),
-            is_prepared: guest.is_prepared(files)?,
+            is_prepared: preparation.is_prepared(),
             ..Self::default()
         };
-        if is_ours || found.is_prepared {
+        if is_ours {
             let doubts_dimms =
-                state.doubts_dimms || (!state.runs && guest.has_dimms_below_balloon(files)?);
-            found.next_start = guest.next_start(files, doubts_dimms)?;
-            found.waits = guest.waits_for_power_cycle(files)?;
+                state.doubts_dimms || !state.runs && preparation.has_dimms_below_balloon();
+            found.next_start = preparation.next_start(doubts_dimms).0;
+            let like = similar_vm(files, &guest.config, &preparation);
+            (found.next_start.conflicts).extend(like.map(Conflict::LooksPrepared));
+            found.waits = preparation.waits_for_power_cycle();
         }
         Ok(found)
     }
+}
+
+/// A prepared VM whose values the plain one with this `config` has. Records that cannot be read do not count.
+fn similar_vm(
+    files: &impl SharedFiles,
+    config: &VmConfig,
+    preparation: &Preparation<'_>,
+) -> Option<VmId> {
+    let is_held = config.vcpus.is_some() || config.cpulimit.is_some() || config.shares == Some(0);
+    if !is_held || config.created.is_none() || preparation.is_prepared() {
+        return None;
+    }
+    let mut vms = files.guests(PREPARED).ok()?.into_iter();
+    vms.find(|vm| read_record(files, *vm).is_ok_and(|record| preparation.looks_like(&record)))
 }

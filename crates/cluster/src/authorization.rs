@@ -12,6 +12,7 @@ use super::files::{FilesError, SharedFiles, config_path, container_path};
 use super::ha::HaStatus;
 use super::notes::UnknownLine;
 use super::pause;
+use super::preparation_records::{is_prepared, overwrite_pending};
 
 /// The permission for one change.
 #[derive(Debug, Clone, PartialEq)]
@@ -105,7 +106,7 @@ pub fn record_intent(
 ) -> Result<IntentResult, Denied> {
     let (config, text) = unlocked_config_with_text(files, node, vm)?;
     let digest = config_digest(&text);
-    let of_undo = super::preparation::overwrite_undo(files, vm, (&config, &text), options)?;
+    let ours = overwrite_pending(files, vm, (&config, &text), options)?;
     let Some(mut facts) = VmFacts::find(files, node, vm, &text)? else {
         return Ok(IntentResult {
             digest,
@@ -119,10 +120,10 @@ pub fn record_intent(
     let is = config.configured_options();
     facts.baseline.forget_old_values(now);
     let mut edits = facts.accept(&text, now);
-    edits.retain(|edit| !super::preparation::is_prepared(files, vm, edit));
+    edits.retain(|edit| !is_prepared(files, vm, edit));
     let next = config.next().configured_options();
     let mut of_owner = options.to_vec();
-    of_owner.retain(|(name, _)| !of_undo.iter().any(|other| other == name));
+    of_owner.retain(|(name, _)| !ours.iter().any(|other| other == name));
     facts.baseline.adopt_pending(&is, &next, &of_owner);
     facts.baseline.record_intent(&is, options, now);
     if VmConfig::has_options(&text, &[(SizeOption::Cpulimit.name(), "0".to_owned())]) {

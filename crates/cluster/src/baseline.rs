@@ -12,8 +12,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use vm_autoscale_model::{
-    Amount, Change, ConfiguredOptions, GuestKind, Method, Mib, Moment, Resource, SizeOption,
-    SizeValue,
+    Amount, Change, ConfiguredOptions, GuestKind, Method, Mib, Moment, SizeOption, SizeValue,
 };
 
 use super::edits::Edit;
@@ -37,9 +36,6 @@ pub struct Baseline {
     /// Whether the admin wrote "no CPU limit" as `cpulimit: 0`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     zero_cpulimit: bool,
-    /// The ceilings, in vCPUs or MiB, that the last rollback or restore gave the VM, for as long as it has them.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) restored_ceilings: BTreeMap<Resource, u64>,
 }
 
 /// A change of one option. After the change, `from` and `to` both contain the result.
@@ -81,7 +77,7 @@ impl Intent {
     fn covers(self, value: SizeValue) -> bool {
         match self.is_exact {
             true => value == self.from || value == self.to,
-            false => is_between(value, self.from, self.to),
+            false => SizeOption::is_between(value, self.from, self.to),
         }
     }
 }
@@ -90,12 +86,6 @@ impl Intent {
 /// DIMMs of a VM, which it plugs one by one (QemuServer.pm: qemu_cpu_hotplug; Memory.pm: qemu_memory_hotplug).
 fn is_written_in_steps(kind: GuestKind, option: SizeOption) -> bool {
     kind == GuestKind::Qemu && matches!(option, SizeOption::Vcpus | SizeOption::Memory)
-}
-
-/// Whether `value` is one of the bounds or between them, in either order.
-pub(super) fn is_between(value: SizeValue, one: SizeValue, other: SizeValue) -> bool {
-    let [value, one, other] = [value, one, other].map(SizeOption::rank);
-    (one.min(other)..=one.max(other)).contains(&value)
 }
 
 impl Baseline {
@@ -107,7 +97,6 @@ impl Baseline {
             reach: BTreeMap::new(),
             recent: RecentValues::default(),
             zero_cpulimit: false,
-            restored_ceilings: BTreeMap::new(),
         }
     }
 
@@ -181,7 +170,7 @@ impl Baseline {
     /// Whether `value` is within the range of the values that the agent has set for `option`.
     pub fn may_have_set(&self, option: SizeOption, value: SizeValue) -> bool {
         let reach = self.reach.get(&option);
-        reach.is_some_and(|(least, most)| is_between(value, *least, *most))
+        reach.is_some_and(|(least, most)| SizeOption::is_between(value, *least, *most))
     }
 
     /// Whether the author of each value in `is` is known and no change is unfinished.
@@ -327,7 +316,9 @@ impl Baseline {
                 Some(intent) if intent.covers(to) => {}
                 _ if is_replaced || self.own.get(option) == to => {}
                 // The CPU limit in the configuration is rounded up, so that it can differ from `to`.
-                Some(intent) if is_between(to, intent.from, intent.to) => intent.is_exact = false,
+                Some(intent) if SizeOption::is_between(to, intent.from, intent.to) => {
+                    intent.is_exact = false
+                }
                 _ => {
                     intents.insert(option, Intent::new(from, to, at));
                 }
@@ -371,7 +362,7 @@ impl Baseline {
             };
             let mut is_known = to == from || intent.is_some_and(covers);
             if let (true, Some((least, most))) = (was_restored, self.reach.get(&option)) {
-                is_known |= to == self.own.get(option) || is_between(to, *least, *most);
+                is_known |= to == self.own.get(option) || SizeOption::is_between(to, *least, *most);
             }
             let from = effective_size(option, from, &self.own);
             (!is_known).then_some(Edit {

@@ -14,7 +14,7 @@ use super::facts::VmFacts;
 use super::files::SharedFiles;
 use super::janitor::Clock;
 use super::member::OwnedVm;
-use super::preparation::is_prepared;
+use super::preparation_records::is_prepared;
 use super::round::View;
 
 /// The time after which a value counts as final. Proxmox VE writes each vCPU and each DIMM of a change to the

@@ -19,7 +19,6 @@ use super::copies::Sources;
 use super::edits::Edit;
 use super::files::{FilesError, SharedFiles, facts_path};
 use super::notes;
-use super::preparation::ceiling_and_size;
 
 const DAY_MINUTES: i64 = 24 * 60;
 
@@ -300,14 +299,8 @@ impl VmFacts {
         is_new
     }
 
-    /// Stores the `uuid` and the `vmgenid` of the VM, and the ceilings that came with a new `vmgenid`.
+    /// Stores the `uuid` and the `vmgenid` of the VM.
     pub(super) fn store_identity(&mut self, config: &VmConfig) {
-        let ceiling = |of: &VmConfig, resource| ceiling_and_size(of, resource).0;
-        let restored = &mut self.baseline.restored_ceilings;
-        if self.generation.is_some() && self.generation != config.generation {
-            *restored = Resource::ALL.map(|it| (it, ceiling(config, it))).into();
-        }
-        restored.retain(|resource, then| *then == ceiling(config.next(), *resource));
         self.uuid.clone_from(&config.uuid);
         self.uid.clone_from(&config.uid);
         self.generation.clone_from(&config.generation);

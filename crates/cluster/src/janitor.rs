@@ -18,7 +18,7 @@ use super::files::{
     report_path,
 };
 use super::lock::Lock;
-use super::preparation::{PREPARED, remove_record};
+use super::preparation_records::{PREPARED, remove_record};
 use super::release_requests::{self, MANAGED};
 use super::released::{RELEASED, mark_released};
 use super::report::AgentReport;

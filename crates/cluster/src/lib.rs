@@ -19,8 +19,9 @@ mod member;
 mod mounted;
 mod notes;
 mod overview;
+mod owned_config;
 pub mod pause;
-mod preparation;
+mod preparation_records;
 mod read_only;
 mod release_requests;
 mod released;
@@ -51,10 +52,7 @@ pub use notes::{
     Occasion, Rewrite, UnknownLine, is_only_record, restore_command_from_notes, unknown_line,
 };
 pub use overview::{NodeOverview, Overview, VmOverview};
-pub use preparation::{
-    Conflict, NextStart, OwnedConfig, PreparedRange, Repair, Resize, ResizeLimits, ResizeOutcome,
-    ResizePlan, SizeEdit, rightsized,
-};
+pub use owned_config::{OwnedConfig, rightsized};
 pub use read_only::{DryRunChanges, ReadOnly};
 pub use release_requests::{
     ReleaseRequest, end_release, is_outdated, note_managed, request_release, requested_releases,

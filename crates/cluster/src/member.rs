@@ -18,7 +18,7 @@ use super::facts::{LastChange, VmFacts};
 use super::files::{FilesError, SharedFiles};
 use super::ha::HaStatus;
 use super::janitor::{Clock, Janitor};
-use super::preparation::Preparations;
+use super::preparation_records::Preparations;
 use super::report::{AgentReport, Reporter};
 use super::round::{AppliedChange, Arrival, Round, View};
 use super::unacquired::Unacquired;

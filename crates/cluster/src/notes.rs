@@ -14,7 +14,7 @@ use std::ops::Range;
 use vm_autoscale_model::{ConfiguredOptions, SizeOption, SizeValue, VmId};
 use vm_autoscale_pve::{VmConfig, read_notes};
 
-use super::baseline::{Baseline, is_between};
+use super::baseline::Baseline;
 use super::restore::{SetCommand, command};
 pub(super) use placement::with_line;
 pub use rewrite::{Occasion, Rewrite, is_only_record};
@@ -143,7 +143,9 @@ fn configured_values(is: ConfiguredOptions, notes: &str) -> Vec<(SizeOption, Siz
             // Proxmox VE makes these changes in steps.
             let in_steps = matches!(option, SizeOption::Vcpus | SizeOption::Memory);
             set == option
-                && (has == new || has == before || in_steps && is_between(has, new, before))
+                && (has == new
+                    || has == before
+                    || in_steps && SizeOption::is_between(has, new, before))
         })
     };
     let is_of_kind = |option| option == SizeOption::Memory || is.restorable().contains(&option);

@@ -119,6 +119,12 @@ impl SizeOption {
             None => u64::MAX,
         }
     }
+
+    /// Whether `value` is one of the bounds or between them, in either order.
+    pub fn is_between(value: SizeValue, one: SizeValue, other: SizeValue) -> bool {
+        let [value, one, other] = [value, one, other].map(Self::rank);
+        (one.min(other)..=one.max(other)).contains(&value)
+    }
 }
 
 /// The options of a guest as the admin configured them, without the agent's changes.

@@ -12,6 +12,11 @@ pub enum Correction {
         /// The new size.
         to: Amount,
     },
+    /// An edit that is not followed has lowered the balloon below the guest's need, and waits for the power cycle instead.
+    Deferred {
+        /// The new size.
+        to: Amount,
+    },
     /// The memory options are taken back, because the guest has no balloon driver.
     CeilingUndone {
         /// The memory that the running guest keeps.
@@ -25,6 +30,7 @@ impl Correction {
         let part = |correction: &Self| {
             match correction {
             Self::Resized { from, to } => format!("the edit in Proxmox VE sets the configured {} to {to} (was {from})", to.resource()),
+            Self::Deferred { to } => format!("the guest needs more than the {to} of the edit in Proxmox VE, so it keeps its memory until its next power cycle"),
             Self::CeilingUndone { until_power_cycle: None } => "its balloon driver has not answered, so the agent has taken its memory ceiling back".to_owned(),
             Self::CeilingUndone { until_power_cycle: Some(ceiling) } => format!(
                 "its balloon driver has not answered, so the guest can take its whole ceiling of {ceiling}. The undo of its memory options is \

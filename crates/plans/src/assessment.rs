@@ -1,17 +1,18 @@
 //! Applies the limits of a guest to its options and readings: what `prepare` would set, and how far the guest can scale.
 
-use vm_autoscale_cluster::{ResizePlan, SharedFiles};
+use vm_autoscale_cluster::SharedFiles;
 use vm_autoscale_model::{
-    Actor, ConfiguredOptions, CpuMethod, Gap, GrowthRange, GuestKind, GuestReach, LastBoot, Limits,
-    MemoryMethod, Method, Mode, Resource, Selection, UserLimits, VmSettings,
+    Actor, Amount, ConfiguredOptions, Correction, CpuMethod, Gap, GrowthRange, GuestKind,
+    GuestReach, LastBoot, Limits, MemoryMethod, Method, Mode, Resource, Selection, UserLimits,
+    VmSettings,
 };
 use vm_autoscale_observe::{Inspection, VmReadings};
+use vm_autoscale_preparation::{Change, Preparation, Ranges, SizeEdit};
 use vm_autoscale_pve::advice::resize::size_of;
 use vm_autoscale_pve::guest_agent::has_guest_agent;
 use vm_autoscale_pve::{Hotplug, VmConfig};
 
-use crate::automatic::{self, Ranges};
-use crate::{Inputs, PrepareOrder, Refusal, ceiling, reach};
+use crate::{Inputs, PrepareOrder, Refusal, automatic, ceiling, reach, writing};
 
 /// The advice for one set of limits.
 #[derive(Debug, Clone)]
@@ -28,10 +29,8 @@ pub(super) struct Advised {
 /// What the agent has to do by itself.
 #[derive(Debug, Clone)]
 pub(super) enum Automatic {
-    /// Make an edit the configured size, and record that the VM is prepared for these limits.
-    FollowEdit(Box<ResizePlan>, Ranges),
-    /// Take the ceiling from a VM without a balloon driver.
-    UndoCeiling,
+    /// Make this change, without which the guest is worse off than a plain VM. The journal gets the correction.
+    Correct(Box<Change>, Option<Correction>),
     /// Follow this advice.
     Prepare(Box<Advised>),
 }
@@ -39,6 +38,8 @@ pub(super) enum Automatic {
 /// The kind of change that the agent has to make in the options of a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Due {
+    /// A value of this program no longer fits the next start. That depends on no limit, so an [`Assessment`] does not find it.
+    Repair,
     /// The guest is worse off than without a preparation until the change is made.
     Correction,
     /// The guest gains a range.
@@ -73,7 +74,8 @@ impl Assessment {
         } = *inputs;
         let mut limits = guest.limits(files)?;
         limits.admin.update(order.limits);
-        let base = guest.percentage_base(files);
+        let preparation = guest.preparation(files)?;
+        let base = preparation.percentage_base();
         let configured = settings.after_opt_in(&inputs.candidate()?)?;
         let next = match guest.config.kind() {
             GuestKind::Lxc => guest.configured,
@@ -84,6 +86,7 @@ impl Assessment {
         };
         let adviser = Adviser {
             inputs,
+            preparation: &preparation,
             settings: configured,
             config: &guest.config,
             configured: &guest.configured,
@@ -133,7 +136,7 @@ impl Assessment {
     /// The change that the agent has to make by itself.
     pub fn due(&self) -> Option<Due> {
         Some(match self.automatic.as_ref()? {
-            Automatic::FollowEdit(..) | Automatic::UndoCeiling => Due::Correction,
+            Automatic::Correct(..) => Due::Correction,
             Automatic::Prepare(_) => Due::Preparation,
         })
     }
@@ -141,6 +144,7 @@ impl Assessment {
 
 struct Adviser<'a, F> {
     inputs: &'a Inputs<'a, F>,
+    preparation: &'a Preparation<'a>,
     /// The settings from the configuration.
     settings: &'a VmSettings,
     /// The configuration for which advice is wanted, and its configured options.
@@ -257,10 +261,7 @@ impl<F: SharedFiles> Adviser<'_, F> {
         gaps: &mut Vec<(Resource, Gap)>,
     ) -> Result<Option<Automatic>, Refusal> {
         let Inputs {
-            files,
-            guest,
-            settings,
-            ..
+            guest, settings, ..
         } = *self.inputs;
         let is_managed = matches!(
             settings.selection(&self.inputs.candidate()?),
@@ -271,7 +272,7 @@ impl<F: SharedFiles> Adviser<'_, F> {
             .scheduled_at(guest.at, &settings.zone)
             .settings
             .mode;
-        if !is_managed || mode != Mode::Auto || guest.config.kind() == GuestKind::Lxc {
+        if !is_managed || guest.config.kind() == GuestKind::Lxc {
             return Ok(None);
         }
         // Other users need the privileges of `prepare` to change these options.
@@ -279,15 +280,44 @@ impl<F: SharedFiles> Adviser<'_, F> {
         limits.memory.take_if(|limit| limit.by != Actor::Root);
         let exclusion = self.inputs.exclusion()?;
         if self.settings.prepare
+            && mode == Mode::Auto
             && exclusion.is_none()
             && let Some((resource, follow)) = self.follow_edit(&limits)?
         {
             gaps.push((resource, Gap::PreparationDue));
             return Ok(Some(follow));
         }
-        if guest.has_ceiling(files)? && ceiling::last_boot(self.inputs)? == LastBoot::NoDriver {
-            return Ok(Some(Automatic::UndoCeiling));
+        if let Some(edit) = self.preparation.size_edit(Resource::Memory)
+            && self.squeezes(&edit)?
+        {
+            let (change, correction) = (
+                self.preparation.defer(&edit),
+                Correction::Deferred { to: edit.to },
+            );
+            return Ok(Some(Automatic::Correct(Box::new(change), Some(correction))));
         }
+        if mode != Mode::Auto {
+            return Ok(None);
+        }
+        if self.preparation.has_memory_ceiling()
+            && ceiling::last_boot(self.inputs)? == LastBoot::NoDriver
+        {
+            let config = &guest.config;
+            let has_ceiling = self.inputs.vm()?.runs() && config.memory_given() < config.memory;
+            let correction = Correction::CeilingUndone {
+                until_power_cycle: has_ceiling.then_some(config.memory),
+            };
+            let change = self.preparation.undo_ceiling(guest.vm);
+            return Ok(Some(Automatic::Correct(Box::new(change), Some(correction))));
+        }
+        // A script that sets the size of a clone expects plain options.
+        let is_unnamed_template = guest.config.template && !settings.vms.contains_key(&guest.vm);
+        let exclusion = exclusion.or_else(|| {
+            is_unnamed_template.then(|| {
+                let vm = guest.vm;
+                format!("it is a template, which is prepared only if you name it: `vm-autoscale prepare {vm} --yes`")
+            })
+        });
         let due = self.due(&limits, exclusion, gaps)?;
         let advised = (!due.is_empty()).then(|| self.advise(&limits, true, &due));
         Ok(advised
@@ -303,7 +333,7 @@ impl<F: SharedFiles> Adviser<'_, F> {
         exclusion: Option<String>,
         gaps: &mut Vec<(Resource, Gap)>,
     ) -> Result<Vec<Resource>, Refusal> {
-        let recorded = self.inputs.guest.prepared_ranges(self.inputs.files)?;
+        let recorded = self.preparation.ranges();
         let lowered = |resource| recorded.get(&resource)?.lowered.as_ref();
         let has_new_boot = lowered(Resource::Memory)
             .map_or(Ok(false), |boots| ceiling::has_new_boot(self.inputs, boots))?;
@@ -349,16 +379,26 @@ impl<F: SharedFiles> Adviser<'_, F> {
         Ok(due)
     }
 
+    /// Whether `edit` has lowered the balloon of a running guest that may need more.
+    fn squeezes(&self, edit: &SizeEdit) -> Result<bool, Refusal> {
+        match edit.lowered_to {
+            Some(size) => Ok(self.inputs.vm()?.runs() && !writing::need_fits(self.inputs, size)?),
+            None => Ok(false),
+        }
+    }
+
     /// The first resource whose size an admin has edited, with the change that prepares the VM as if it had had that size before.
     fn follow_edit(&self, limits: &UserLimits) -> Result<Option<(Resource, Automatic)>, Refusal> {
-        let Inputs { files, guest, .. } = *self.inputs;
         let own = self.settings.with_limits(limits);
         for resource in Resource::ALL {
-            let Some(edit) =
-                guest.size_edit(files, resource, |options| own.maximum(resource, options))?
-            else {
+            let Some(edit) = self.preparation.size_edit(resource) else {
                 continue;
             };
+            let maximum = own.maximum(resource, &edit.before).map(Amount::value);
+            if edit.ceiling.is_some() && edit.ceiling == maximum {
+                let change = Box::new(self.preparation.accept_ceiling(&edit));
+                return Ok(Some((resource, Automatic::Correct(change, None))));
+            }
             // The first preparation has settled that the guest is Linux.
             let config = edit.config.as_linux();
             let options = config.configured_options();
@@ -371,10 +411,16 @@ impl<F: SharedFiles> Adviser<'_, F> {
                 ..*self
             };
             let advised = plain.advise(limits, true, &[resource])?;
-            let plan = guest.plan_edit(files, &edit, &advised.found.advice.settings())?;
+            let fits = !self.squeezes(&edit)?;
+            let change = self
+                .preparation
+                .follow(&edit, &advised.found.advice.settings(), fits);
+            let change = Box::new(change.for_ranges(advised.ranges));
+            let (from, to) = (edit.from, edit.to);
+            let correction = Correction::Resized { from, to };
             return Ok(Some((
                 resource,
-                Automatic::FollowEdit(Box::new(plan), advised.ranges),
+                Automatic::Correct(change, Some(correction)),
             )));
         }
         Ok(None)

@@ -6,17 +6,14 @@
 
 use std::collections::BTreeMap;
 
-use vm_autoscale_cluster::PreparedRange;
 use vm_autoscale_model::{
     ConfiguredOptions, CpuMethod, LastBoot, MemoryMethod, Method, Resource, VmId, VmSettings,
 };
+use vm_autoscale_preparation::{PreparedRange, Ranges};
 use vm_autoscale_pve::Advice;
 use vm_autoscale_pve::advice::resize::size_of;
 
 use crate::reach::top;
-
-/// The record of a preparation for each resource.
-pub(super) type Ranges = BTreeMap<Resource, PreparedRange>;
 
 /// The record for following `advice` in a VM with the settings `own` and the options `next`. See [`PreparedRange::lowered`].
 pub(super) fn ranges(

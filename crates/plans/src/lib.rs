@@ -11,17 +11,16 @@
 mod assessment;
 mod automatic;
 mod ceiling;
-mod correction;
 mod held_memory;
 mod inputs;
 mod prepare;
 mod reach;
 mod release;
-mod repair;
 mod rightsize;
 mod step;
 #[cfg(test)]
 mod tests;
+mod writing;
 
 use vm_autoscale_cluster::{Denied, FilesError, SharedFiles};
 use vm_autoscale_model::Mib;

@@ -1,22 +1,19 @@
 //! Makes the settings that a VM needs to reach its limits while it runs, and takes them back.
 
-use crate::assessment::{Advised, Assessment, Automatic};
+use crate::assessment::{Advised, Assessment, Automatic, Due};
 use vm_autoscale_cluster::SharedFiles;
 use vm_autoscale_model::present::{ADD_UDEV_RULE, CPU_LIMIT_COSTS, cpu_limit_offer};
 use vm_autoscale_model::{
-    AdminLimits, Correction, CpuMethod, DeflateOnOom, GrowthRange, GuestKind, Mib, Prepared,
-    Resource, Setting, Start, VmId, VmSettings,
+    AdminLimits, Correction, CpuMethod, DeflateOnOom, GrowthRange, GuestKind, Prepared, Resource,
+    Start, VmId, VmSettings,
 };
+use vm_autoscale_preparation::Change;
 use vm_autoscale_pve::advice::{deflation, terraform};
 use vm_autoscale_pve::guest_agent::has_guest_agent;
 use vm_autoscale_pve::{Advice, Hotplug, VmConfig, read_notes, set_command};
 
-use crate::repair::repair_steps;
 use crate::rightsize::IF_A_VM_RESTARTS;
-use crate::{
-    FileEdit, GuestCommand, Inputs, Plan, RecordChange, Refusal, Step, StepResult, ceiling,
-    correction,
-};
+use crate::{FileEdit, GuestCommand, Inputs, Plan, Refusal, Step, StepResult, ceiling, writing};
 
 /// What the caller asks of `prepare`.
 #[derive(Debug, Clone, Copy)]
@@ -50,6 +47,8 @@ enum Phase {
     Show,
     Repair,
     Change,
+    /// A repair for the memory hotplug that the command has added.
+    RepairForDimms,
     ReadBack,
 }
 
@@ -57,9 +56,13 @@ enum Phase {
 #[derive(Debug, Clone)]
 pub struct Prepare {
     order: PrepareOrder,
-    /// Whether the agent has given the order.
-    is_automatic: bool,
+    /// What is due, if the agent has given the order.
+    due: Option<Due>,
+    /// Whether the guest may not bring its DIMMs online at boot.
+    doubts_dimms: bool,
     phase: Phase,
+    /// The number of changes before the command's own work.
+    corrected: usize,
     /// What the command has corrected before its own work.
     pub corrections: Vec<Correction>,
     /// The answer.
@@ -74,8 +77,8 @@ impl GuestCommand for Prepare {
     fn plan(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
         let guest = inputs.guest;
         // The assessment has no automatic preparation for an excluded guest.
-        if self.phase != Phase::ReadBack
-            && !self.is_automatic
+        if matches!(self.phase, Phase::Show | Phase::Repair | Phase::Change)
+            && self.due.is_none()
             && let Some(why) = inputs.exclusion()?
         {
             let kind = guest.config.kind();
@@ -85,67 +88,27 @@ impl GuestCommand for Prepare {
             )));
         }
         match self.phase {
-            Phase::Repair => {
-                let steps = repair_steps(inputs)?;
-                self.phase = Phase::Change;
-                Ok(Plan::of(steps))
-            }
-            Phase::Show | Phase::Change => {
-                let mut assessment = Assessment::new(inputs, self.order)?;
-                match assessment
-                    .automatic
-                    .take()
-                    .filter(|_| self.phase == Phase::Change)
-                {
-                    Some(Automatic::FollowEdit(change, ranges))
-                        if self.corrections.len() < Resource::ALL.len() =>
-                    {
-                        return Ok(self.correct(correction::follow_edit(inputs, change, ranges)?));
-                    }
-                    _ if !self.is_automatic => {}
-                    Some(Automatic::UndoCeiling) => {
-                        return Ok(self.correct(correction::undo_ceiling(inputs)?));
-                    }
-                    // After a correction, the VM may still be booting.
-                    Some(Automatic::Prepare(advised)) if self.corrections.is_empty() => {
-                        assessment.advised = *advised
-                    }
-                    _ => return Ok(Plan::last([])),
-                }
-                let ranges = std::mem::take(&mut assessment.advised.ranges);
-                let end = (!ranges.is_empty())
-                    .then_some(Step::Record(RecordChange::EndPreparation(ranges)));
-                let (prepared, mut steps) = advise(inputs, assessment, self.order, self.phase)?;
-                let commits = live_balloon(inputs, &prepared)?;
-                let obstacle = match commits {
-                    Some(size) => balloon_obstacle(inputs, size)?,
-                    None => None,
+            Phase::Repair | Phase::RepairForDimms => {
+                let is_first = self.phase == Phase::Repair;
+                let in_notes = inputs.settings.record_in_notes;
+                let plan = writing::repair(inputs, self.doubts_dimms || !is_first, in_notes)?;
+                self.phase = if is_first {
+                    Phase::Change
+                } else {
+                    Phase::ReadBack
                 };
-                self.prepared = prepared;
-                if self.phase == Phase::Show {
-                    self.prepared.warnings.extend(obstacle);
-                    return Ok(Plan::last([]));
-                }
-                if let Some(why) = obstacle {
-                    return Err(Refusal::Conflict(why));
-                }
-                if !self.prepared.has_changes() {
-                    steps.clear();
-                }
-                steps.extend(end);
-                self.phase = Phase::ReadBack;
-                Ok(Plan {
-                    commits,
-                    ..Plan::of(steps)
-                })
+                let is_last = self.due == Some(Due::Repair);
+                Ok(Plan { is_last, ..plan })
             }
+            Phase::Show | Phase::Change => self.change(inputs),
             Phase::ReadBack => {
                 let ranges = Assessment::new(inputs, self.order)?.reach.ranges;
                 let prepared = &mut self.prepared;
                 prepared.done = prepared.has_changes();
                 prepared.reach.needs_prepare = false;
                 prepared.reach.ranges = ranges;
-                prepared.warnings = guest.next_start(inputs.files, false)?.sentences(guest.vm);
+                let (found, _) = guest.preparation(inputs.files)?.next_start(false);
+                prepared.warnings = found.sentences(guest.vm);
                 prepared.pending.clone_from(&guest.config.pending);
                 Ok(Plan::last([]))
             }
@@ -154,15 +117,64 @@ impl GuestCommand for Prepare {
 }
 
 impl Prepare {
-    fn correct(&mut self, (correction, plan): (Correction, Plan)) -> Plan {
-        self.corrections.push(correction);
-        plan
+    fn change(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
+        let mut assessment = Assessment::new(inputs, self.order)?;
+        let automatic = assessment.automatic.take();
+        match automatic.filter(|_| self.phase == Phase::Change) {
+            // Only the agent takes the ceiling from a guest without a driver.
+            Some(Automatic::Correct(change, correction))
+                if self.corrected <= Resource::ALL.len()
+                    && (self.due.is_some()
+                        || !matches!(correction, Some(Correction::CeilingUndone { .. }))) =>
+            {
+                let plan = writing::write(inputs, *change)?;
+                self.corrections.extend(correction);
+                self.corrected += 1;
+                return Ok(plan);
+            }
+            _ if self.due.is_none() => {}
+            // After a correction, the VM may still be booting.
+            Some(Automatic::Prepare(advised))
+                if self.due == Some(Due::Preparation) && self.corrected == 0 =>
+            {
+                assessment.advised = *advised;
+            }
+            _ => return Ok(Plan::last([])),
+        }
+        let ranges = std::mem::take(&mut assessment.advised.ranges);
+        let (mut prepared, change) = advise(inputs, assessment, self.order)?;
+        let obstacle = balloon_obstacle(inputs, &change)?;
+        if self.phase == Phase::Show {
+            prepared.warnings.extend(obstacle);
+            self.prepared = prepared;
+            return Ok(Plan::last([]));
+        }
+        if let Some(why) = obstacle {
+            return Err(Refusal::Conflict(why));
+        }
+        // A stopped VM gets memory hotplug at once, so its file does not reveal that the guest has never booted with it.
+        let hotplug = prepared.set.iter().find(|it| it.option == "hotplug");
+        let adds_dimms = hotplug.is_some_and(|it| it.value.contains("memory"))
+            && !inputs.guest.config.hotplug.contains(&Hotplug::Memory);
+        let plan = if prepared.has_changes() || !ranges.is_empty() {
+            writing::write(inputs, change.for_ranges(ranges))?
+        } else {
+            Plan::default()
+        };
+        self.prepared = prepared;
+        self.phase = if adds_dimms {
+            Phase::RepairForDimms
+        } else {
+            Phase::ReadBack
+        };
+        Ok(plan)
     }
 
-    /// The command that makes the change that is [due](Assessment::due) in `vm`.
-    pub fn automatic(vm: VmId) -> Self {
+    /// The command that repairs the next start of `vm`, and makes the change that is [`due`](Assessment::due).
+    pub fn automatic(vm: VmId, due: Due, doubts_dimms: bool) -> Self {
         Self {
-            is_automatic: true,
+            due: Some(due),
+            doubts_dimms,
             ..Self::new(PrepareOrder::for_limits(vm), false)
         }
     }
@@ -171,24 +183,26 @@ impl Prepare {
     pub fn new(order: PrepareOrder, is_preview: bool) -> Self {
         Self {
             order,
-            is_automatic: false,
+            due: None,
+            doubts_dimms: false,
+            corrected: 0,
             corrections: Vec::new(),
-            phase: match is_preview {
-                true => Phase::Show,
-                false => Phase::Repair,
+            phase: if is_preview {
+                Phase::Show
+            } else {
+                Phase::Repair
             },
             prepared: unchanged(order.vm, &VmConfig::default()),
         }
     }
 }
 
-/// The settings that the guest needs to grow while it runs, and the steps that make them.
+/// The settings that the guest needs to grow while it runs, and the change that makes them.
 fn advise(
     inputs: &Inputs<'_, impl SharedFiles>,
     assessment: Assessment,
     order: PrepareOrder,
-    phase: Phase,
-) -> Result<(Prepared, Vec<Step>), Refusal> {
+) -> Result<(Prepared, Change), Refusal> {
     let Inputs { files, guest, .. } = *inputs;
     let vm = guest.vm;
     let config = &guest.config;
@@ -207,7 +221,7 @@ fn advise(
             terraform: terraform::lines(config, &notes),
             ..unchanged(vm, config)
         };
-        return Ok((prepared, Vec::new()));
+        return Ok((prepared, Change::default()));
     }
     let mut advice = found.advice;
     let mut next = advice.applied_to(&config.next_as_configured(&guest.configured));
@@ -215,64 +229,12 @@ fn advise(
         && ceiling::limit(inputs, &next.configured_options(), next.memory, true)?.is_some();
     let deflate_on_oom = offer_deflation(&mut next, &mut advice, order.deflate_on_oom, is_too_high);
 
-    // A size that the agent has set stays as it is: only the baseline gets the new value, and `qm` does not.
-    let all = advice.settings();
-    let is_held = guest.configured.shares == Some(0)
-        && config.memory_given() < config.memory
-        && guest.set_by_agent("balloon").is_none();
-    let waits = |setting: &Setting| match setting.option.as_str() {
-        // With hotplug, `qm` would plug the vCPUs for a CPU limit at once, and many guests would leave them offline.
-        "vcpus" => own.cpu.method == CpuMethod::Cpulimit,
-        // `qm` would raise the balloon at once, but the guest needs the overhead of a higher ceiling only from its next start.
-        "balloon" => is_held && setting.value.parse().ok().map(Mib) > config.balloon,
-        _ => false,
-    };
-    advice
-        .lines
-        .retain(|line| waits(&line.setting) || guest.set_by_agent(&line.setting.option).is_none());
+    let preparation = guest.preparation(files)?;
+    let change = preparation.prepare(&advice.settings(), deflate_on_oom == DeflateOnOom::Added);
+    // A size that the agent has set can stay in the file. Then only the baseline gets the new value.
+    let values = change.differences(&guest.lines);
+    (advice.lines).retain(|line| values.contains_key(&line.setting.option));
     let set = advice.settings();
-    let (at_next_start, by_qm): (Vec<_>, Vec<_>) = set.iter().cloned().partition(waits);
-    let deflates = deflate_on_oom == DeflateOnOom::Added;
-    let mut steps = vec![Step::Record(RecordChange::BeginPreparation {
-        settings: all.clone(),
-        deflates,
-    })];
-    let sets_balloon = by_qm.iter().any(|set| set.option == "balloon");
-    steps.extend((!by_qm.is_empty()).then_some(Step::Configure(by_qm)));
-    // `qm set --balloon` would also return the reclaimed memory, which the node may not have, and would end a shrink.
-    if phase == Phase::Change
-        && sets_balloon
-        && let Some(has) = inputs.vm()?.balloon()
-    {
-        let account = inputs.memory()?.as_ref().ok();
-        let target = account.and_then(|account| account.shrinking.get(&vm));
-        let keeps = target.map_or(has, |to| has.min(*to));
-        if keeps + Mib(1) < config.memory_given() {
-            steps.push(Step::Optional(
-                Box::new(Step::LowerBalloon(keeps)),
-                "it has got its reclaimed memory back",
-            ));
-        }
-    }
-    let in_baseline = all.into_iter().filter(|setting| !waits(setting));
-    steps.push(Step::Record(RecordChange::SetBaseline(
-        in_baseline.collect(),
-    )));
-    if !at_next_start.is_empty() {
-        steps.push(Step::Edit(FileEdit::SetAtNextStart(at_next_start)));
-    }
-    steps.extend(deflates.then_some(Step::Edit(FileEdit::AddDeflation)));
-    // A stopped VM gets memory hotplug at once, so its file does not reveal that the guest has never booted with it.
-    let has_dimms = |config: &VmConfig| config.hotplug.contains(&Hotplug::Memory);
-    steps.push(Step::Repair {
-        doubts_dimms: has_dimms(&next) && !has_dimms(config),
-    });
-    if inputs.settings.record_in_notes {
-        steps.push(Step::Optional(
-            Box::new(Step::Edit(FileEdit::AddSentence)),
-            "its notes do not say that it is prepared",
-        ));
-    }
 
     let mut prepared = Prepared {
         command: (!set.is_empty()).then(|| set_command(vm, &set)),
@@ -281,7 +243,7 @@ fn advise(
         not_advised: advice.not_advised,
         not_known: advice.not_known,
         costs: advice.costs,
-        warnings: guest.next_start(files, false)?.sentences(vm),
+        warnings: preparation.next_start(false).0.sentences(vm),
         start: advice.start,
         growth,
         notes: cpu_notes(vm, &own, &next)
@@ -294,45 +256,30 @@ fn advise(
         ..unchanged(vm, config)
     };
     prepared.reach.needs_prepare = prepared.has_changes();
-    Ok((prepared, steps))
+    Ok((prepared, change))
 }
 
-/// The size to which the settings in `prepared` move the balloon of a running VM at once. That happens only if they replace
-/// a pending `balloon` of an undo, while the active one is the agent's, or if they end auto-ballooning.
-fn live_balloon<F>(inputs: &Inputs<'_, F>, prepared: &Prepared) -> Result<Option<Mib>, Refusal> {
-    let (config, configured) = (&inputs.guest.config, &inputs.guest.configured);
-    let set = prepared.set.iter().find(|set| set.option == "balloon");
-    let size = set.and_then(|set| set.value.parse().ok()).map(Mib);
-    let is_agents = config.shares == Some(0) && config.balloon != configured.balloon;
-    let ends_auto_ballooning = configured.auto_ballooning().can_lower();
-    let size = size.map(|size| size.min(config.memory));
-    let size =
-        size.filter(|size| (is_agents || ends_auto_ballooning) && *size != config.memory_given());
-    Ok(match size {
-        Some(size) if inputs.vm()?.runs() => Some(size),
-        _ => None,
-    })
-}
-
-/// The reason why the running VM must not get this `size` now.
-fn balloon_obstacle<F>(inputs: &Inputs<'_, F>, size: Mib) -> Result<Option<String>, Refusal> {
-    let (vm, has) = (inputs.guest.vm, inputs.guest.config.memory_given());
-    let reboot = format!("; run `qm reboot {vm}` first");
-    let why = match size < has {
-        true => Some(format!("the agent has given it {has}{reboot}")),
-        false => match inputs.memory()? {
-            Ok(account) => {
-                let remedy = if account.depends_on_restarts(vm, size) {
-                    IF_A_VM_RESTARTS
-                } else if inputs.guest.config.is_pending("balloon") {
-                    &reboot
-                } else {
-                    "; free memory on the node first"
-                };
-                (account.lacks_for(vm, size)).map(|lacks| format!("the node lacks {lacks}{remedy}"))
-            }
-            Err(why) => Some(format!("the node's memory is unknown ({why}){reboot}")),
-        },
+/// The reason why the running VM must not get the memory that `change` gives it at once, by ending its auto-ballooning.
+fn balloon_obstacle<F>(inputs: &Inputs<'_, F>, change: &Change) -> Result<Option<String>, Refusal> {
+    let Some(size) = change.balloon else {
+        return Ok(None);
+    };
+    if !inputs.vm()?.runs() {
+        return Ok(None);
+    }
+    let vm = inputs.guest.vm;
+    let why = match inputs.memory()? {
+        Ok(account) => {
+            let remedy = if account.depends_on_restarts(vm, size) {
+                IF_A_VM_RESTARTS
+            } else {
+                "; free memory on the node first"
+            };
+            (account.lacks_for(vm, size)).map(|lacks| format!("the node lacks {lacks}{remedy}"))
+        }
+        Err(why) => Some(format!(
+            "the node's memory is unknown ({why}); stop the VM first"
+        )),
     };
     Ok(why.map(|why| {
         format!("VM {vm} cannot be prepared now: that would set its balloon to {size} at once, and {why}")
@@ -359,7 +306,7 @@ impl GuestCommand for UndoPrepare {
     fn plan(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
         let (guest, vm) = (inputs.guest, inputs.guest.vm);
         if self.prepared.undone.is_none() && guest.config.kind() == GuestKind::Qemu {
-            let options = guest.plan_undo(inputs.files)?.restored;
+            let options = guest.preparation(inputs.files)?.undo().1.restored;
             if !self.is_root && options.iter().any(|option| option == "args") {
                 return Err(Refusal::OnlyRoot);
             }

@@ -17,8 +17,7 @@ use vm_autoscale_model::{
 use vm_autoscale_observe::VmReadings;
 use vm_autoscale_pve::VmConfig;
 
-use crate::repair::repair_steps;
-use crate::{FileEdit, GuestCommand, Inputs, Plan, Refusal, Step, StepResult};
+use crate::{FileEdit, GuestCommand, Inputs, Plan, Refusal, Step, StepResult, writing};
 
 /// The plans of a release, in their order.
 #[derive(Debug, Clone, Copy)]
@@ -182,9 +181,9 @@ impl Release {
         let options = Vec::from_iter(options.map(str::to_owned));
 
         // A command would overwrite a value that the admin has set for the next power cycle.
-        let ours = guest.own_pending(inputs.files).unwrap_or_default();
-        let is_admins =
-            |option: &&str| config.is_pending(option) && !ours.iter().any(|name| name == option);
+        let preparation = guest.known_preparation(inputs.files);
+        let ours = preparation.own_pending();
+        let is_admins = |option: &&str| config.is_pending(option) && !ours.contains(option);
         commands.retain(|command| !command.options().iter().any(is_admins));
 
         self.released.warn(warnings);
@@ -291,7 +290,8 @@ impl Release {
     fn clean_up(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
         let Inputs { files, guest, .. } = *inputs;
         self.released.listed = is_listed(inputs)?;
-        self.released.prepared = guest.plan_undo(files).unwrap_or_default().restored;
+        let preparation = guest.known_preparation(files);
+        self.released.prepared = preparation.undo().1.restored;
         if self
             .released
             .prepared
@@ -300,20 +300,20 @@ impl Release {
         {
             self.released.notes.extend(tmpfs_risk(guest));
         }
-        let mut plan = Plan::last(self.released.listed.then_some(Step::MarkReleased));
-        // The restored values can have replaced pending values of `rightsize` or an undo.
-        let optional = |step: Step| {
-            let failure = match step {
-                Step::LowerBalloon(_) => "the VM keeps the memory that auto-ballooning gave it",
-                _ => "the next start is not checked",
-            };
-            Step::Optional(Box::new(step), failure)
+        // The restored values can have replaced pending values of this program.
+        let repair = match writing::repair(inputs, false, false) {
+            Err(Refusal::Failed(_)) => Plan::default(),
+            repair => repair?,
         };
-        plan.steps
-            .extend(repair_steps(inputs)?.into_iter().map(optional));
+        let has_repairs = !repair.steps.is_empty();
+        let mut plan = Plan {
+            commits: repair.commits,
+            ..Plan::last(self.released.listed.then_some(Step::MarkReleased))
+        };
+        let optional = |step: Step| Step::Optional(Box::new(step), "the next start is not checked");
+        plan.steps.extend(repair.steps.into_iter().map(optional));
         plan.steps.push(Step::Forget(self.by.clone()));
-        let repairs = guest.next_start(files, false).unwrap_or_default().repairs;
-        if !repairs.is_empty() || !guest.own_pending(files).unwrap_or_default().is_empty() {
+        if has_repairs || !preparation.own_pending().is_empty() {
             let remove = Box::new(Step::Edit(FileEdit::RemoveSpentLine));
             let stays =
                 "the agent's line stays in the notes, and has no effect after the next power cycle";

@@ -3,17 +3,15 @@
 
 use std::collections::VecDeque;
 
-use vm_autoscale_cluster::{
-    HaStatus, OwnedConfig, Resize, ResizeLimits, ResizeOutcome, ResizePlan, SharedFiles,
-};
+use vm_autoscale_cluster::{HaStatus, OwnedConfig, SharedFiles};
 use vm_autoscale_model::report::Resized;
 use vm_autoscale_model::{
     Amount, CapabilityCause, CpuMethod, GuestKind, LeftOut, MemoryMethod, Method, Mib,
     OutcomeCause, Resource, Selection, Setting, SizesSet, VmId, least_after_one_cut,
 };
+use vm_autoscale_preparation::{Resize, ResizeLimits, ResizeOutcome, ResizePlan};
 
-use crate::repair::repair_steps;
-use crate::{FileEdit, GuestCommand, Inputs, Plan, RecordChange, Refusal, Step};
+use crate::{GuestCommand, Inputs, Plan, RecordChange, Refusal, Step, writing};
 
 /// The states in which high availability moves the configuration file of a guest (pve-ha-manager: Manager.pm).
 const MOVING: [&str; 4] = ["migrate", "relocate", "fence", "recovery"];
@@ -59,18 +57,18 @@ impl GuestCommand for Rightsize {
         let mut plan = match (self.phase, exclusion) {
             (_, Some(why)) => self.leave_out(order.resource(), why),
             // The agent can have replaced a pending value a moment ago.
-            (Phase::Repair, None)
-                if !self.is_preview
-                    && !guest.next_start(inputs.files, false)?.repairs.is_empty()
-                    && busy(inputs)?.is_none() =>
-            {
-                let steps = repair_steps(inputs)?;
-                self.phase = Phase::Change;
-                Plan::of(steps)
+            (Phase::Repair, None) if !self.is_preview && busy(inputs)?.is_none() => {
+                let plan = writing::repair(inputs, false, inputs.settings.record_in_notes)?;
+                if plan.steps.is_empty() {
+                    self.change(inputs, order)?
+                } else {
+                    self.phase = Phase::Change;
+                    plan
+                }
             }
             (Phase::Repair | Phase::Change, None) => self.change(inputs, order)?,
             (Phase::ReadBack { from, to }, None) => {
-                let [running, next] = guest.sizes(order.resource());
+                let [running, next] = guest.preparation(inputs.files)?.sizes(order.resource());
                 if next != Some(to) {
                     return Err(OutcomeCause::ConfigChanged.to_string().into());
                 }
@@ -134,11 +132,13 @@ impl Rightsize {
         let (guest, resource) = (inputs.guest, order.resource());
         let is_undo = matches!(order, Resize::Undo(_));
         let limits = fixed_limits(inputs, resource)?;
-        let bounds = ResizeLimits {
+        let mut bounds = ResizeLimits {
             places: inputs.places()?.clone(),
             keeps_ceiling: limits[1].is_some(),
+            may_raise: true,
         };
-        let mut change = match guest.plan_resize(inputs.files, order, &bounds)? {
+        let preparation = guest.preparation(inputs.files)?;
+        let mut change = match preparation.resize(order, &bounds, guest.at) {
             ResizeOutcome::Unchanged => return Ok(self.next_order()),
             ResizeOutcome::LeftOut(why) => return Ok(self.leave_out(resource, why)),
             ResizeOutcome::Change(change) => change,
@@ -147,29 +147,29 @@ impl Rightsize {
             GuestKind::Qemu => (inputs.vm()?.need(&guest.config).ok(), inputs.vm()?.runs()),
             GuestKind::Lxc => (inputs.container()?.need.clone().ok().flatten(), false),
         };
-        if !is_running_vm {
-            change.live.clear();
-        }
+        let [active, _] = preparation.sizes(resource);
         // An undo brings back a size that the admin has chosen. It is refused only where it would take memory that the
         // guest uses, and it waits for the power cycle if the node lacks the memory.
         let obstacle = container_obstacle(inputs, &change, is_undo)?
             .or_else(|| too_small(guest, &change, need?, is_undo))
             .or_else(|| outside_limits(guest.vm, change.to, limits).filter(|_| !is_undo));
         let obstacle = match obstacle {
-            None if !is_undo => too_deep_a_cut(inputs, &change)?,
+            None if !is_undo => too_deep_a_cut(inputs, active.unwrap_or(change.from), change.to)?,
             obstacle => obstacle,
         };
         if let Some(why) = obstacle {
             return Ok(self.leave_out(resource, why));
         }
-        match lack_of_memory(inputs, &change)? {
-            Some(why) if !is_undo => return Ok(self.leave_out(resource, why)),
-            Some(_) => change.live.clear(),
-            None => {}
+        if let Some(why) = lack_of_memory(inputs, &change, is_running_vm)? {
+            bounds.may_raise = false;
+            match preparation.resize(order, &bounds, guest.at) {
+                ResizeOutcome::Change(pending) if is_undo => change = pending,
+                _ => return Ok(self.leave_out(resource, why)),
+            }
         }
 
         // A pending size that is replaced was never active.
-        let ([active, _], to) = (guest.sizes(resource), change.to);
+        let to = change.to;
         let from = active.filter(|active| *active != to && !is_undo);
         let from = from.unwrap_or(change.from);
         if let (Amount::Memory(size), Some(need)) = (to, need)
@@ -191,84 +191,62 @@ impl Rightsize {
             let warning = busy.map(|why| format!("the command fails while {why}"));
             let warning = warning.filter(|warning| !self.set.warnings.contains(warning));
             self.set.warnings.extend(warning);
-            let is_pending = is_running_vm && change.is_pending && change.live.is_empty();
-            return Ok(self.add_change(from, to, is_pending));
+            return Ok(self.add_change(from, to, is_running_vm && change.is_pending));
         }
         if let Some(why) = busy {
             let why = format!("{why}; run the command again later");
             return Err(Refusal::Conflict(why));
         }
+        let plan = match guest.config.kind() {
+            GuestKind::Qemu => writing::write(inputs, change.change)?,
+            GuestKind::Lxc => Plan::of(container_steps(guest, *change)),
+        };
         self.phase = Phase::ReadBack { from, to };
-        Ok(Plan {
-            commits: live_memory(&change),
-            ..Plan::of(steps(guest.config.kind(), change))
-        })
+        Ok(plan)
     }
 }
 
-pub(crate) fn steps(kind: GuestKind, change: Box<ResizePlan>) -> Vec<Step> {
-    let mut steps = Vec::new();
-    if kind == GuestKind::Qemu {
-        let (live, after_live) = (change.live.clone(), change.after_live.clone());
-        steps.push(Step::Edit(FileEdit::Resize(change)));
-        if !live.is_empty() {
-            let waits = "it may get its new size only with its next power cycle";
-            steps.push(Step::Optional(Box::new(Step::ApplyPending(live)), waits));
-            steps.extend(
-                (!after_live.is_empty())
-                    .then_some(Step::Edit(FileEdit::SetAtNextStart(after_live))),
-            );
-        }
-    } else {
-        let setting = |(name, value): (&String, &Option<String>)| match value {
-            Some(value) => Setting::new(name, value),
-            None => Setting::new("delete", name),
-        };
-        steps.push(Step::Record(RecordChange::BeginResize(change.clone())));
-        steps.extend((!change.values.is_empty()).then(|| match change.to {
-            Amount::Cpu(_) => Step::Configure(change.values.iter().map(setting).collect()),
-            Amount::Memory(size) => Step::ResizeContainer(size),
-        }));
-        steps.push(Step::Record(RecordChange::EndResize(change)));
-    }
-    steps.push(Step::UpdateNotes);
+fn container_steps(guest: &OwnedConfig, ResizePlan { to, change, .. }: ResizePlan) -> Vec<Step> {
+    let setting = |(name, value): (String, Option<String>)| match value {
+        Some(value) => Setting::new(&name, value),
+        None => Setting::new("delete", name),
+    };
+    let (values, change) = (change.differences(&guest.lines), Box::new(change));
+    let mut steps = vec![Step::Record(RecordChange::Begin(change.clone()))];
+    steps.extend((!values.is_empty()).then(|| match to {
+        Amount::Cpu(_) => Step::Configure(values.into_iter().map(setting).collect()),
+        Amount::Memory(size) => Step::ResizeContainer(size),
+    }));
+    steps.extend([Step::Record(RecordChange::End(change)), Step::UpdateNotes]);
     steps
 }
 
-/// The memory that `change` gives to a running VM at once.
-pub(crate) fn live_memory(change: &ResizePlan) -> Option<Mib> {
-    match change.to {
-        Amount::Memory(size) if !change.live.is_empty() => Some(size),
-        _ => None,
-    }
-}
-
-/// The reason why the node cannot take `change`, if it adds memory now or at the next start.
-pub(crate) fn lack_of_memory<F>(
+/// The reason why the node cannot take `plan`, if it adds memory to a guest: at once if that `is_running_vm`, or at its next start.
+fn lack_of_memory<F>(
     inputs: &Inputs<'_, F>,
-    change: &ResizePlan,
+    plan: &ResizePlan,
+    is_running_vm: bool,
 ) -> Result<Option<String>, Refusal> {
-    let Amount::Memory(to) = change.to else {
+    let (Amount::Memory(to), vm) = (plan.to, inputs.guest.vm) else {
         return Ok(None);
     };
+    let dimms = (!plan.change.live.is_empty()).then_some(to);
+    let at_once = plan.change.balloon.or(dimms).filter(|_| is_running_vm);
     let more = to.saturating_sub(inputs.guest.configured.most_memory());
-    if more == Mib::ZERO && change.live.is_empty() {
+    if more == Mib::ZERO && at_once.is_none() {
         return Ok(None);
     }
     Ok(match inputs.memory()? {
         Ok(account) => {
-            let lacks = match live_memory(change) {
-                Some(size) => account.lacks_for(inputs.guest.vm, size),
+            let lacks = match at_once {
+                Some(size) => account.lacks_for(vm, size),
                 None if inputs.guest.config.kind() == GuestKind::Lxc => {
                     account.lacks_for_container(more)
                 }
                 None => account.lacks(more),
             };
-            let may_fit_soon = |size| account.depends_on_restarts(inputs.guest.vm, size);
-            let restarts = match live_memory(change).is_some_and(may_fit_soon) {
-                true => IF_A_VM_RESTARTS,
-                false => "",
-            };
+            let may_fit_soon = at_once.is_some_and(|size| account.depends_on_restarts(vm, size));
+            let restarts = if may_fit_soon { IF_A_VM_RESTARTS } else { "" };
             lacks.map(|lacks| format!("the node lacks {lacks} for {to}{restarts}"))
         }
         Err(why) => Some(format!(
@@ -294,9 +272,10 @@ fn container_obstacle<F>(
     if !sets_container(inputs.guest, change) {
         return Ok(None);
     }
+    let values = change.change.differences(&inputs.guest.lines);
     let method = match change.to {
         Amount::Memory(_) => Method::Limit,
-        Amount::Cpu(_) if change.values.contains_key("cores") => Method::Cores,
+        Amount::Cpu(_) if values.contains_key("cores") => Method::Cores,
         Amount::Cpu(_) => Method::ContainerCpuLimit,
     };
     let can = inputs.container()?.can.container.get(&method);
@@ -307,7 +286,7 @@ fn container_obstacle<F>(
 }
 
 fn sets_container(guest: &OwnedConfig, change: &ResizePlan) -> bool {
-    guest.config.kind() == GuestKind::Lxc && !change.values.is_empty()
+    guest.config.kind() == GuestKind::Lxc && !change.change.differences(&guest.lines).is_empty()
 }
 
 /// The reason why the memory of `change` is too little for a guest with this `need`.
@@ -322,15 +301,14 @@ fn too_small(guest: &OwnedConfig, change: &ResizePlan, need: Mib, is_undo: bool)
     is_too_small.then(|| format!("it needs {need} now, so {size} would be too little"))
 }
 
-/// The reason why `change` takes too much: it goes below the guest's minimum, below half of the memory that a VM has now, or
-/// below what a container has used.
+/// The reason why a change `from` one size `to` another takes too much: it goes below the guest's minimum, below half of the memory
+/// that a VM has now, or below what a container has used.
 fn too_deep_a_cut(
     inputs: &Inputs<'_, impl SharedFiles>,
-    change: &ResizePlan,
+    from: Amount,
+    to: Amount,
 ) -> Result<Option<String>, Refusal> {
-    let (guest, to, resource) = (inputs.guest, change.to, change.to.resource());
-    let [active, _] = guest.sizes(resource);
-    let from = active.unwrap_or(change.from);
+    let (guest, resource) = (inputs.guest, to.resource());
     if to.value() >= from.value() {
         return Ok(None);
     }
@@ -340,7 +318,9 @@ fn too_deep_a_cut(
     )?;
     let minimum = own.minimum(
         resource,
-        &guest.configured.before(guest.rightsized(inputs.files)?),
+        &guest
+            .configured
+            .before(guest.preparation(inputs.files)?.rightsized()),
     );
     if let Some(minimum) = minimum.filter(|minimum| to.value() < minimum.value()) {
         return Ok(Some(format!(

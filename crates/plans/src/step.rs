@@ -1,10 +1,9 @@
 //! The steps of a plan. Those that only write to /etc/pve are carried out here, on any [`SharedFiles`].
 
-use std::collections::BTreeMap;
-
 use vm_autoscale_cluster::restore::SetCommand;
-use vm_autoscale_cluster::{Denied, OwnedConfig, PreparedRange, Repair, ResizePlan, SharedFiles};
-use vm_autoscale_model::{Actor, Mib, OutcomeCause, ReleaseWarning, Resource, Setting, Undone};
+use vm_autoscale_cluster::{Denied, OwnedConfig, SharedFiles};
+use vm_autoscale_model::{Actor, Mib, OutcomeCause, ReleaseWarning, Setting, Undone};
+use vm_autoscale_preparation::{Change, Repair};
 
 /// One action on a guest.
 #[derive(Debug, Clone)]
@@ -29,7 +28,7 @@ pub enum Step {
     MarkReleased,
     /// Remove the agent's line in the notes, the shared data, and the hints and limits that this user may remove.
     Forget(Actor),
-    /// Give the guest these configured values in one call of `qm set` or `pct set`, unless its file has changed.
+    /// Give a container these configured values in one call of `pct set`, unless its file has changed.
     Configure(Vec<Setting>),
     /// Apply these values, which an earlier step has made pending, to the running VM (API2/Qemu.pm: update_vm_api).
     ApplyPending(Vec<Setting>),
@@ -37,11 +36,6 @@ pub enum Step {
     ResizeContainer(Mib),
     /// Write the configured sizes to the line in the notes.
     UpdateNotes,
-    /// Correct the values of the agent that no longer fit the next start; see [`OwnedConfig::next_start`].
-    Repair {
-        /// Whether the guest may not bring its DIMMs online at boot.
-        doubts_dimms: bool,
-    },
     /// Change the shared data.
     Record(RecordChange),
     /// Change the file of a VM, under the VM's lock.
@@ -63,24 +57,13 @@ pub struct StepResult {
     pub undone: Option<Undone>,
 }
 
-/// A change of the shared data of a guest.
+/// A change of the record of a container, whose options `pct` sets.
 #[derive(Debug, Clone)]
 pub enum RecordChange {
-    /// `prepare` is about to make these settings.
-    BeginPreparation {
-        /// The settings.
-        settings: Vec<Setting>,
-        /// Whether it also adds `deflate-on-oom`.
-        deflates: bool,
-    },
-    /// The VM is prepared for these limits.
-    EndPreparation(BTreeMap<Resource, PreparedRange>),
-    /// These are the new configured values of the options that the agent has set.
-    SetBaseline(Vec<Setting>),
-    /// A container is about to get a new size.
-    BeginResize(Box<ResizePlan>),
-    /// A container has its new size.
-    EndResize(Box<ResizePlan>),
+    /// The container is about to get a new size.
+    Begin(Box<Change>),
+    /// The container has its new size.
+    End(Box<Change>),
 }
 
 impl RecordChange {
@@ -90,17 +73,8 @@ impl RecordChange {
     /// The files cannot be read or written.
     pub fn apply(&self, files: &impl SharedFiles, planned: &OwnedConfig) -> Result<(), Denied> {
         match self {
-            Self::BeginPreparation { settings, deflates } => {
-                Ok(planned.record_intent(files, settings, *deflates)?)
-            }
-            Self::EndPreparation(ranges) => Ok(planned.record_ranges(files, ranges)?),
-            Self::SetBaseline(settings) => {
-                let values = (settings.iter())
-                    .map(|setting| (setting.option.as_str(), Some(setting.value.as_str())));
-                planned.set_baseline(files, values)
-            }
-            Self::BeginResize(plan) => planned.begin_resize(files, plan),
-            Self::EndResize(plan) => planned.end_resize(files, plan),
+            Self::Begin(change) => planned.begin_change(files, change),
+            Self::End(change) => planned.end_change(files, change),
         }
     }
 }
@@ -109,22 +83,26 @@ impl RecordChange {
 /// copy `args` to the journal and the cluster log.
 #[derive(Debug, Clone)]
 pub enum FileEdit {
-    /// Add `deflate-on-oom` to `args`.
-    AddDeflation,
-    /// Write values for the next start.
-    SetAtNextStart(Vec<Setting>),
+    /// Write the options of a preparation or of a new size.
+    Write {
+        /// The options.
+        change: Box<Change>,
+        /// The setting `record_in_notes`.
+        in_notes: bool,
+    },
+    /// See [`OwnedConfig::repair`].
+    Repair {
+        /// Whether the guest may not bring its DIMMs online at boot.
+        doubts_dimms: bool,
+        /// The setting `record_in_notes`.
+        in_notes: bool,
+    },
     /// Write the values from before `prepare`.
     UndoPreparation,
-    /// See [`OwnedConfig::undo_ceiling`].
-    UndoCeiling,
     /// See [`OwnedConfig::restore_balloon`].
     RestoreBalloon,
-    /// Write a new size.
-    Resize(Box<ResizePlan>),
     /// See [`OwnedConfig::remove_spent_line`].
     RemoveSpentLine,
-    /// See [`OwnedConfig::update_sentence`].
-    AddSentence,
 }
 
 impl FileEdit {
@@ -132,7 +110,7 @@ impl FileEdit {
     /// caller has held the VM's lock since it read `present`.
     ///
     /// # Errors
-    /// The VM has changed since a size was planned, it would not start, or the files cannot be written.
+    /// The VM has changed since its options were planned, it would not start, or the files cannot be written.
     pub fn apply(
         &self,
         files: &impl SharedFiles,
@@ -142,25 +120,27 @@ impl FileEdit {
     ) -> Result<StepResult, Denied> {
         let mut result = StepResult::default();
         match self {
-            Self::AddDeflation => present.add_deflation(files, runs)?,
-            Self::SetAtNextStart(settings) => present.set_at_next_start(files, settings, runs)?,
-            Self::UndoPreparation => result.undone = Some(present.undo(files, runs)?),
-            Self::UndoCeiling => present.undo_ceiling(files, runs)?,
-            Self::Resize(_)
+            Self::Write { .. }
                 if (&present.text, present.configured) != (&planned.text, planned.configured) =>
             {
                 return Err(Denied::State(OutcomeCause::Outdated));
             }
-            Self::Resize(plan) => present.resize(files, plan, runs)?,
+            Self::Write { change, in_notes } => present.write(files, change, runs, *in_notes)?,
+            Self::Repair {
+                doubts_dimms,
+                in_notes,
+            } => {
+                result.repairs = present.repair(files, runs, *doubts_dimms, *in_notes)?;
+            }
+            Self::UndoPreparation => {
+                let (change, undone) = present.preparation(files)?.undo();
+                if undone != Undone::default() {
+                    present.write(files, &change, runs, false)?;
+                }
+                result.undone = Some(undone);
+            }
             Self::RestoreBalloon => present.restore_balloon(files, present.at)?,
             Self::RemoveSpentLine => present.remove_spent_line(files)?,
-            Self::AddSentence => present.update_sentence(files, true)?,
-        }
-        if matches!(
-            self,
-            Self::UndoPreparation | Self::UndoCeiling | Self::Resize(_)
-        ) {
-            present.update_sentence(files, false)?;
         }
         Ok(result)
     }

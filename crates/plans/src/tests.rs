@@ -5,14 +5,21 @@ mod files;
 
 mod corrections;
 mod floors;
+mod orders;
+mod proxmox;
+mod states;
+
+use std::collections::BTreeMap;
 
 use files::Files;
-use vm_autoscale_cluster::{OwnedConfig, Resize, authorize, config_path, record_intent};
+use vm_autoscale_cluster::{OwnedConfig, authorize, config_path, record_intent};
+use vm_autoscale_model::Stored;
 use vm_autoscale_model::{
     Actor, AdminLimits, Amount, Bound, MemoryAccount, NodeName, RequestedLimits, Resource,
     Settings, Size, SizesSet, VmId,
 };
 use vm_autoscale_observe::VmReadings;
+use vm_autoscale_preparation::{Record, Resize};
 use vm_autoscale_pve::config_file::ConfigLines;
 use vm_autoscale_pve::qmp::{Answers, Balloon, GuestStats, MemorySize};
 use vm_autoscale_pve::{Datacenter, StartNode, StartNodes};
@@ -22,6 +29,21 @@ use super::*;
 const PLAIN: &str = "cores: 2\nmemory: 8192\nostype: l26\ntags: autoscale\n";
 /// A prepared VM of 2 GiB, which can get 12 GiB while it runs.
 const PREPARED: &str = "balloon: 2048\ncores: 2\nmemory: 12288\nostype: l26\nshares: 0\n";
+
+const RECORD: &str = "vm-autoscale/prepared/101.json";
+
+fn places() -> StartNodes {
+    let here = StartNode {
+        cpus: Some(16),
+        limits: Default::default(),
+    };
+    StartNodes {
+        ceiling: None,
+        here,
+        others: Vec::new(),
+        memory: Some(Mib::gib(64)),
+    }
+}
 
 fn node() -> NodeName {
     "pve1".parse().unwrap()
@@ -127,21 +149,12 @@ impl Node {
     /// The next plan of `command`. Planning must write nothing.
     fn plan(&self, command: &mut impl GuestCommand) -> Result<Plan, Refusal> {
         let version = self.files.version.get();
-        let here = StartNode {
-            cpus: Some(16),
-            limits: Default::default(),
-        };
         let plan = command.plan(&Inputs {
             files: &self.files,
             guest: &self.guest(),
             settings: &self.settings,
             datacenter: Ok(Datacenter::default()),
-            places: Ok(StartNodes {
-                ceiling: None,
-                here,
-                others: Vec::new(),
-                memory: Some(Mib::gib(64)),
-            }),
+            places: Ok(places()),
             readings: &self.readings,
         });
         assert_eq!(self.files.version.get(), version);
@@ -165,13 +178,6 @@ impl Node {
                 match step {
                     Step::Edit(edit) => {
                         drop(edit.apply(&self.files, &guest, &guest, true).unwrap())
-                    }
-                    Step::Optional(step, _) => {
-                        let Step::ApplyPending(live) = *step else {
-                            panic!("{step:?}")
-                        };
-                        live.iter()
-                            .for_each(|set| self.set(&set.option, &set.value));
                     }
                     _ => {}
                 }
@@ -380,54 +386,40 @@ fn an_undo_for_which_the_node_lacks_memory_waits_for_the_power_cycle() {
 }
 
 #[test]
-fn prepare_records_its_intent_first_and_its_preview_has_the_same_settings() {
-    let node = Node::with(PLAIN);
+fn prepare_writes_what_its_preview_shows() {
+    let node = Node::with(PLAIN).free(0.0);
     let order = PrepareOrder {
-        vm: vm(),
-        deflate_on_oom: false,
         only_needed: false,
-        limits: Default::default(),
+        ..PrepareOrder::for_limits(vm())
     };
     let mut preview = Prepare::new(order, true);
     let plan = node.plan(&mut preview).unwrap();
     assert!(plan.is_last && plan.steps.is_empty() && preview.prepared.has_changes());
 
-    let mut command = Prepare::new(order, false);
-    let repair = node.plan(&mut command).unwrap().steps;
-    assert!(matches!(repair[..], [Step::Repair { .. }]));
-    let steps = node.plan(&mut command).unwrap().steps;
-    assert!(
-        matches!(
-            &steps[..2],
-            [Step::Record(RecordChange::BeginPreparation { .. }), Step::Configure(set)] if *set == preview.prepared.set
-        ),
-        "{steps:?}"
-    );
+    node.run(Prepare::new(order, false));
+    let lines = node.guest().lines;
+    for setting in preview.prepared.set {
+        assert_eq!(
+            lines.at_next_start(&setting.option),
+            Some(setting.value.as_str())
+        );
+    }
 }
 
 #[test]
-fn prepare_after_a_pending_undo_moves_the_agents_balloon_only_into_free_memory() {
+fn prepare_ends_auto_ballooning_only_if_the_node_has_the_memory() {
     let commits = |free, just_stopped| {
-        let prepared = Node::reduced(&PREPARED.replace("2048", "8192"));
-        let mut lines = ConfigLines::new(&prepared.guest().text);
-        for (name, value) in [
-            ("memory", Some("8192")),
-            ("balloon", None),
-            ("shares", None),
-        ] {
-            lines.set_pending(name, value);
-        }
-        let path = config_path(&node(), vm());
-        prepared.files.put(&path, Some(&lines.text()));
-        let mut node = prepared.free(free).answering(Mib(12288));
+        let mut node = Node::with(&format!("balloon: 2048\n{PLAIN}"))
+            .free(free)
+            .answering(Mib(8192));
         node.account().just_stopped = Mib(just_stopped);
         let mut command = prepare_for_12_gib();
         node.plan(&mut command).unwrap();
         node.plan(&mut command).map(|plan| plan.commits)
     };
     for (free, just_stopped, remedy) in [
-        (1024.0, 0, "run `qm reboot 101` first"),
-        (1024.0, 512, "run `qm reboot 101` first"),
+        (1024.0, 0, "free memory on the node first"),
+        (1024.0, 512, "free memory on the node first"),
         (8192.0, 4096, "try again in a minute"),
     ] {
         let refused = commits(free, just_stopped);
@@ -436,18 +428,29 @@ fn prepare_after_a_pending_undo_moves_the_agents_balloon_only_into_free_memory()
             "{refused:?}"
         );
     }
-    assert!(commits(8192.0, 0).unwrap() >= Some(Mib(8192)));
+    assert_eq!(commits(8192.0, 0), Ok(Some(Mib(8192))));
 }
 
 #[test]
-fn prepare_lets_a_shrink_continue() {
-    let mut node = Node::with(PLAIN).free(0.0).answering(Mib(8192));
-    node.account().shrinking.insert(vm(), Mib(1536));
-    let mut command = prepare_for_12_gib();
-    node.plan(&mut command).unwrap();
-    let steps = node.plan(&mut command).unwrap().steps;
-    assert!(
-        matches!(&steps[2], Step::Optional(step, _) if matches!(**step, Step::LowerBalloon(Mib(1536)))),
-        "{steps:?}"
-    );
+fn prepare_moves_no_balloon_that_the_agent_has_set() {
+    let mut shrinking = Node::with(PLAIN).free(0.0).answering(Mib(8192));
+    shrinking.account().shrinking.insert(vm(), Mib(1536));
+    let undone = Node::reduced(&PREPARED.replace("2048", "8192"))
+        .free(0.0)
+        .answering(Mib(12288));
+    let mut lines = undone.guest().lines;
+    for (name, value) in [
+        ("memory", Some("8192")),
+        ("balloon", None),
+        ("shares", None),
+    ] {
+        lines.set_pending(name, value);
+    }
+    undone.put(&lines.text());
+    for node in [shrinking, undone] {
+        let had = node.guest().config.memory_given();
+        let (command, raised) = node.run(prepare_for_12_gib());
+        assert!(command.prepared.done && raised.is_none());
+        assert_eq!(node.guest().config.memory_given(), had);
+    }
 }

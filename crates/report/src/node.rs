@@ -26,7 +26,7 @@ pub(crate) struct NodeFacts {
     pub(crate) datacenter: Datacenter,
     /// The configured options of the managed guests that an agent has taken over.
     pub(crate) baselines: BTreeMap<VmId, ConfiguredOptions>,
-    /// See [`OwnedConfig::overhead`].
+    /// See [`vm_autoscale_preparation::Preparation::overhead`].
     pub(crate) overheads: BTreeMap<VmId, Mib>,
     pub(crate) rightsized: BTreeMap<VmId, Rightsized>,
     /// What `manage` and users have set for guests, or the reason why that is unknown.
@@ -55,7 +55,8 @@ impl NodeFacts {
                 *vm,
                 OwnedConfig::read(&files, node, *vm)
                     .ok()?
-                    .overhead(&files)?,
+                    .known_preparation(&files)
+                    .overhead()?,
             ))
         };
         let mark = |vm: &VmId| Some((*vm, rightsized(&files, node, *vm).ok()??));

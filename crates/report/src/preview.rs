@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use super::assess::rightsize_command;
 use super::read_datacenter;
-use vm_autoscale_cluster::{Mounted, OwnedConfig, Resize, may_fail_over};
+use vm_autoscale_cluster::{Mounted, OwnedConfig, may_fail_over};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
 use vm_autoscale_model::report::{GuestNeed, NeedReport, NoAdvice};
 use vm_autoscale_model::{GuestKind, MemoryAccount, NodeName, Resource, Settings};
 use vm_autoscale_observe::{VmReadings, read_container, start_nodes};
 use vm_autoscale_plans::{CommandReadings, GuestCommand, Inputs, Needed, Refusal, Rightsize};
+use vm_autoscale_preparation::Resize;
 
 /// Withdraws the advice for those guests of `node` that `rightsize` would leave out. `account` may block. Advice stays if a
 /// reading fails, because the command reads everything again.

@@ -25,7 +25,10 @@ pub fn tagged_sizes(layout: &Layout, guests: &[VmId]) -> BTreeMap<VmId, GuestSiz
         }
         let guest = OwnedConfig::read(&files, node, *vm).ok()?;
         let mut configured = guest.configured;
-        configured.before_prepare = guest.percentage_base(&files).before_prepare;
+        configured.before_prepare = guest
+            .known_preparation(&files)
+            .percentage_base()
+            .before_prepare;
         let limits = guest.limits(&files).ok()?;
         Some((*vm, GuestSize { configured, limits }))
     };

@@ -19,9 +19,9 @@ pub(super) fn prepared_vms(layout: &Layout, node: &NodeName) -> Result<Vec<VmId>
         let files = Mounted::new(layout.clone()).for_one_pass();
         // The undo reports a record that cannot be read.
         let has_options = |guest: OwnedConfig| {
-            guest
-                .plan_undo(&files)
-                .map_or(true, |undo| !undo.restored.is_empty())
+            guest.preparation(&files).map_or(true, |preparation| {
+                !preparation.undo().1.restored.is_empty()
+            })
         };
         let list = VmList::read(&layout).map_err(|why| why.to_string())?;
         let own = list

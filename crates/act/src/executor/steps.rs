@@ -9,7 +9,7 @@ use crate::guest_lock::{LOCK_TIMEOUT, lock_guest};
 use crate::judge::CommandResult;
 use crate::restore::RestoreError;
 use vm_autoscale_cluster::restore::SetCommand;
-use vm_autoscale_cluster::{Denied, Mounted, Occasion, OwnedConfig, Repair};
+use vm_autoscale_cluster::{Denied, Mounted, Occasion, OwnedConfig};
 use vm_autoscale_model::{
     GuestKind, LiveSize, Method, Mib, OutcomeCause, ReleaseWarning, Setting, VmId,
 };
@@ -93,9 +93,6 @@ impl Executor {
                 let setter = self.setter(kind);
                 setter.update_line(vm, Occasion::AfterCommand).await;
             }
-            Step::Repair { doubts_dimms } => {
-                result.repairs = self.repair_next_start(vm, *doubts_dimms).await?;
-            }
             Step::Record(change) => {
                 let change = change.clone();
                 self.with_shared_data(move |files| change.apply(files, &planned))
@@ -171,28 +168,6 @@ impl Executor {
             true => Ok(()),
             false => Err(OutcomeCause::NoEffect(GuestKind::Lxc)),
         }
-    }
-
-    /// Corrects the values of this program that no longer fit the next start of `vm`; see [`OwnedConfig::next_start`].
-    ///
-    /// # Errors
-    /// The files cannot be read, or a repair is due and the VM is locked or its files cannot be written.
-    pub async fn repair_next_start(
-        &self,
-        vm: VmId,
-        doubts_dimms: bool,
-    ) -> Result<Vec<Repair>, OutcomeCause> {
-        let node = self.node.clone();
-        let check = self.with_shared_data(move |files| {
-            Ok(OwnedConfig::read(files, &node, vm)?.next_start(files, doubts_dimms)?)
-        });
-        if check.await?.repairs.is_empty() {
-            return Ok(Vec::new());
-        }
-        self.edit_file(vm, move |guest, files, runs| {
-            guest.repair(files, runs, doubts_dimms)
-        })
-        .await
     }
 
     /// Runs `edit` under the VM's lock, which also keeps the VM from starting, and tells it whether the VM runs.

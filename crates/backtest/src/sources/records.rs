@@ -181,7 +181,11 @@ fn find(
     let own = settings
         .after_opt_in(&datacenter.candidate(vm, &read.config))
         .map_err(|e| left_out(&e))?;
-    let own = with_explicit_shrink(own, &read.percentage_base(&files), &settings.ledger);
+    let own = with_explicit_shrink(
+        own,
+        &read.known_preparation(&files).percentage_base(),
+        &settings.ledger,
+    );
     let own = read.with_limits(&files, &own).map_err(|e| left_out(&e))?;
     let OwnedConfig {
         config,

@@ -94,7 +94,9 @@ fn add_line(text: &str, line: &str) -> Option<String> {
     let Some(mapping) = yaml_mapping(&notes) else {
         return Some(at_end(&format!("#{line}"))?.0);
     };
-    let comment = format!("## {line}");
+    // Proxmox VE shows notes as Markdown, in which `#` and a space begin a heading. That of a hidden line stays empty.
+    let space = if line.starts_with('<') { " " } else { "" };
+    let comment = format!("##{space}{line}");
     let last = at_end(&comment).filter(|_| !ends_with_block(&mapping));
     let mut places = [last, inserted(0, &[&comment])].into_iter().flatten();
     let keeps_value = |notes: &str| yaml_mapping(notes).is_some_and(|new| new == mapping);

@@ -1,66 +1,22 @@
 //! What the agent does by itself with a stopped VM of 2 cores and 4 GiB that has `prepare: true` and may have 200 %.
 
-use vm_autoscale_model::{Gap, LastBoot, Percentage};
+use vm_autoscale_model::{Gap, LastBoot};
 
+use super::proxmox::ORIGINAL;
 use super::*;
-
-const ORIGINAL: &str = "cores: 2\nmemory: 4096\nmeta: creation-qemu=9.2.0,ctime=1760000000\nostype: l26\ntags: autoscale\n";
 
 impl Node {
     /// The node has `capacity` GiB for the VM.
     fn preparing(config: &str, capacity: u64) -> Self {
-        let mut this = Self::with(config).free(0.0);
-        this.account().capacity = Mib::gib(capacity).into();
-        this.readings.vm.as_mut().unwrap().as_mut().unwrap().answers = None;
-        let own = this.settings.profiles.get_mut("default").unwrap();
-        let twice = Percentage::try_from("200%".to_owned()).ok();
-        (own.prepare, own.relative.cpu_max, own.relative.memory_max) = (true, twice, twice);
+        let this = Self::with_range(config, capacity).automatic().stopped();
         this.settle();
         this
     }
 
-    /// Makes all changes that are due.
-    fn settle(&self) {
-        for _ in 0..3 {
-            let mut command = Prepare::automatic(vm());
-            loop {
-                let (guest, plan) = (self.guest(), self.plan(&mut command).unwrap());
-                for step in plan.steps {
-                    match step {
-                        Step::Edit(edit) => drop(
-                            edit.apply(&self.files, &guest, &self.guest(), false)
-                                .unwrap(),
-                        ),
-                        Step::Record(change) => change.apply(&self.files, &guest).unwrap(),
-                        Step::Configure(all) => {
-                            all.iter().for_each(|set| self.set(&set.option, &set.value))
-                        }
-                        _ => {}
-                    }
-                }
-                if plan.is_last {
-                    break;
-                }
-            }
-        }
-    }
-
     /// Sets the options in `edit`, as `cores=4 memory=8192`, and lets the agent follow.
     fn edit(&self, edit: &str) {
-        edit.split(' ')
-            .filter_map(|it| it.split_once('='))
-            .for_each(|(name, value)| self.set(name, value));
+        assert!(self.qm(edit));
         self.settle();
-    }
-
-    /// `vcpus`, `cores`, `balloon` and `memory`; 0 for an option that is not set.
-    fn values(&self) -> [u64; 4] {
-        let lines = ConfigLines::new(&self.guest().text);
-        ["vcpus", "cores", "balloon", "memory"].map(|name| {
-            lines
-                .at_next_start(name)
-                .map_or(0, |it| it.parse().unwrap())
-        })
     }
 
     fn see_boot(&mut self, boot: LastBoot) {
@@ -97,8 +53,6 @@ fn an_edited_vm_is_prepared_like_one_that_has_always_had_that_size() {
         ),
         // The first ceiling is a size now.
         (&["memory=6144", "memory=8192"], 2, 8192),
-        // A rollback.
-        (&["memory=6144", "balloon=4198 memory=8192"], 2, 4096),
     ] {
         let node = Node::preparing(ORIGINAL, 64);
         edits.iter().for_each(|edit| node.edit(edit));
@@ -113,7 +67,7 @@ fn an_edited_vm_is_prepared_like_one_that_has_always_had_that_size() {
             "{edits:?}"
         );
 
-        node.guest().undo(&node.files, false).unwrap();
+        node.run(UndoPrepare::new(vm(), true));
         let plain = node.guest().config;
         assert_eq!(
             (plain.max_vcpus(), plain.memory, plain.shares),
@@ -137,17 +91,6 @@ fn the_present_size_is_an_undo_and_the_maximum_is_a_ceiling() {
     assert_eq!(ceiling, 6144);
     node.edit("memory=8192");
     assert_eq!(node.values(), [2, 4, balloon, 8192]);
-}
-
-#[test]
-fn a_resized_copy_inherits_the_preparation_of_its_source() {
-    let node = Node::preparing(ORIGINAL, 64);
-    let record = |vm| format!("vm-autoscale/prepared/{vm}.json");
-    node.files
-        .put(&record(9000), node.files.get(&record(101)).as_deref());
-    node.files.put(&record(101), None);
-    node.edit("cores=3 memory=6144");
-    assert_eq!(node.values(), fresh(3, 6144));
 }
 
 #[test]
@@ -180,6 +123,7 @@ fn a_silent_driver_costs_the_ceiling_until_it_answers() {
     });
     assert_eq!(node.values(), fresh(2, 4096));
 
-    let template = Node::preparing(&format!("balloon: 0\n{ORIGINAL}template: 1\n"), 64);
+    let template = Node::with_range(&format!("balloon: 0\n{ORIGINAL}template: 1\n"), 64).stopped();
+    template.run(Prepare::new(PrepareOrder::for_limits(vm()), false));
     assert_eq!(template.values(), [2, 4, 0, 4096]);
 }

@@ -6,14 +6,6 @@ use crate::start_rules::{Obstacle, can_start_larger, is_sized_by_args};
 use crate::{Hotplug, VmConfig};
 use vm_autoscale_model::{Amount, ConfiguredOptions, Cores, GuestKind, Mib, Resource, Setting};
 
-/// The options that make up the size of `resource`. The first one is the ceiling of the second.
-pub const fn options(resource: Resource) -> [&'static str; 3] {
-    match resource {
-        Resource::Cpu => ["cores", "vcpus", "cpulimit"],
-        Resource::Memory => ["memory", "balloon", "shares"],
-    }
-}
-
 /// The size of a guest with these configured options; `None` for a container with all CPUs of its node.
 pub fn size_of(configured: &ConfiguredOptions, resource: Resource) -> Option<Amount> {
     Some(match resource {
@@ -25,20 +17,19 @@ pub fn size_of(configured: &ConfiguredOptions, resource: Resource) -> Option<Amo
     })
 }
 
-/// The settings that give a guest with `config` this `size`. If `vcpus` or the balloon holds a part of the VM back, the
-/// VM gets `ceiling`; without that, it keeps its ceiling where it can.
-pub fn settings(config: &VmConfig, size: Amount, ceiling: Option<Amount>) -> Vec<Setting> {
-    let ceiling = ceiling.map(Amount::value);
+/// The settings that give a guest with `config` this `size`. If `vcpus` or the balloon holds a part of the VM back, it keeps its
+/// ceiling where it can.
+pub fn settings(config: &VmConfig, size: Amount) -> Vec<Setting> {
     let values = match size {
-        Amount::Cpu(size) => cpu(config, size, ceiling.map(|it| Cores::from_f64(it).ceil())),
-        Amount::Memory(size) => memory(config, size, ceiling.map(Mib::from_f64)),
+        Amount::Cpu(size) => cpu(config, size),
+        Amount::Memory(size) => memory(config, size),
     };
     // A value that stays keeps its spelling.
     let changes = |setting: &Setting| config.with(&[setting]) != *config;
     values.into_iter().filter(changes).collect()
 }
 
-fn cpu(config: &VmConfig, size: Cores, ceiling: Option<u32>) -> Vec<Setting> {
+fn cpu(config: &VmConfig, size: Cores) -> Vec<Setting> {
     let count = size.ceil();
     let limit = Setting::new("cpulimit", count);
     let is_limited = config.cpulimit.is_some_and(|limit| limit < size);
@@ -47,7 +38,7 @@ fn cpu(config: &VmConfig, size: Cores, ceiling: Option<u32>) -> Vec<Setting> {
         return vec![limit];
     }
     let most = match config.vcpus {
-        Some(_) => ceiling.unwrap_or(config.max_vcpus()).max(count),
+        Some(_) => config.max_vcpus().max(count),
         None => count,
     };
     let mut settings = vec![Setting::new("cores", most.div_ceil(config.sockets.max(1)))];
@@ -56,10 +47,11 @@ fn cpu(config: &VmConfig, size: Cores, ceiling: Option<u32>) -> Vec<Setting> {
     settings
 }
 
-fn memory(config: &VmConfig, size: Mib, ceiling: Option<Mib>) -> Vec<Setting> {
-    let memory = match config.configured_options().most_memory() < config.memory {
-        true => ceiling.unwrap_or(config.memory).max(size),
-        false => size,
+fn memory(config: &VmConfig, size: Mib) -> Vec<Setting> {
+    let memory = if config.configured_options().most_memory() < config.memory {
+        config.memory.max(size)
+    } else {
+        size
     };
     // Proxmox VE refuses a balloon above `memory`. One that pvestatd does not move is the size of the guest.
     let balloon = config.balloon.filter(|_| config.has_balloon());

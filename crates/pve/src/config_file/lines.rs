@@ -46,6 +46,24 @@ impl ConfigLines {
         value_in(&self.pending, option).or(value_in(&self.active, option).filter(|_| !is_deleted))
     }
 
+    /// The lines of the notes, as they are encoded in the file.
+    pub fn notes(&self) -> impl Iterator<Item = &str> {
+        let is_notes = |line: &&str| line.starts_with('#') || line.starts_with("description:");
+        self.active.iter().map(String::as_str).filter(is_notes)
+    }
+
+    /// The options of the snapshot that was last taken or rolled back to (AbstractConfig.pm: snapshot_rollback).
+    pub fn parent(&self) -> Option<Self> {
+        let header = format!("[{}]", self.active("parent")?);
+        let mut lines = self.rest.lines();
+        lines.find(|line| line.trim_end() == header)?;
+        let section = lines.take_while(|line| !line.starts_with('['));
+        Some(Self {
+            active: section.map(str::to_owned).collect(),
+            ..Self::default()
+        })
+    }
+
     /// The names of the present and the pending options.
     pub(crate) fn options(&self) -> impl Iterator<Item = &str> {
         let lines = self.active.iter().chain(&self.pending);
@@ -101,6 +119,9 @@ fn value_in<'a>(lines: &'a [String], option: &str) -> Option<&'a str> {
 }
 
 fn set_in(lines: &mut Vec<String>, option: &str, value: Option<&str>) {
+    if value_in(lines, option) == value {
+        return;
+    }
     lines.retain(|line| key_value(line).is_none_or(|(key, _)| key != option));
     if let Some(value) = value {
         let is_later = |line: &String| key_value(line).is_some_and(|(key, _)| key > option);

@@ -36,7 +36,7 @@ fn prepare_shows_first_then_sets_and_a_power_cycle_does_the_rest() {
     node.await_boot(101);
     let vm = node.vm(101);
     assert_eq!((vm.vcpus, vm.vcpus_max, vm.memory_mib), (2, 8, 2048));
-    history_says(&node, 101, "prepare by root@pam: qm set 101 --hotplug");
+    history_says(&node, 101, "prepare by root@pam: set hotplug: ");
     // A value that the agent set on an order is not a manual edit, after which the agent would wait.
     node.set_load(101, |load| load.cpu = Curve::Constant(7.0));
     eventually("the VM gets more at once", || node.vm(101).vcpus >= 7);

@@ -30,7 +30,7 @@ fn mib(size: u64) -> Amount {
 }
 
 fn resized(config: &VmConfig, size: Amount) -> VmConfig {
-    config.with(&Vec::from_iter(&settings(config, size, None)))
+    config.with(&Vec::from_iter(&settings(config, size)))
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn the_coupled_options_follow_the_size() {
         ("rootfs: x\ncores: 2", cpus(4), "cores=4"),
         ("rootfs: x\ncpulimit: 0.5", cpus(1), "cpulimit=1"),
     ] {
-        let words = settings(&VmConfig::parse(config), size, None).into_iter();
+        let words = settings(&VmConfig::parse(config), size).into_iter();
         let words = Vec::from_iter(words.map(|it| format!("{}={}", it.option, it.value)));
         assert_eq!(words.join(" "), expected, "{config}");
     }

@@ -2,14 +2,15 @@
 
 use vm_autoscale_cluster::restore::SetCommand;
 use vm_autoscale_cluster::{
-    Aftermath, Conflict, GuestState, Occasion, OwnedConfig, SharedFiles, VmFacts,
-    adopt_requested_values, is_only_record,
+    Aftermath, GuestState, Occasion, OwnedConfig, SharedFiles, VmFacts, adopt_requested_values,
+    is_only_record,
 };
 use vm_autoscale_model::{MemoryAccount, Mib, Setting, Settings, SizeOption};
 use vm_autoscale_plans::{
     Assessment, CommandReadings, GuestCommand, HeldMemory, Inputs, Needed, Plan, PrepareOrder,
     Refusal, Step, StepResult,
 };
+use vm_autoscale_preparation::Conflict;
 use vm_autoscale_pve::{Datacenter, StartNode, StartNodes};
 
 use super::act::{Executor, lower, raise, update_notes};
@@ -30,14 +31,6 @@ pub(super) fn manage(world: &mut World<'_>, id: u32) -> Result<(), String> {
     tag.map_or(Ok(()), |tag| {
         world.qm_set(id, &[("tags", Some(tag.to_owned()))])
     })
-}
-
-/// Corrects the agent's values that no longer fit the next start of a VM.
-pub(super) fn repair(world: &mut World<'_>, id: u32, doubts_dimms: bool) -> Result<(), String> {
-    let (guest, runs) = (read_guest(world, id)?, world.vm(id).qemu.is_some());
-    let repaired = guest.repair(&world.files, runs, doubts_dimms);
-    world.read_config(id);
-    repaired.map(drop).map_err(text)
 }
 
 /// Whether the daemon's check after an edit finds that `balloon` keeps `vm` below its new `memory`.
@@ -170,7 +163,6 @@ impl CommandRun<'_, '_> {
                 self.set_limits(*size);
             }
             Step::UpdateNotes => update_notes(self.world, id, &Occasion::AfterCommand),
-            Step::Repair { doubts_dimms } => repair(self.world, id, *doubts_dimms)?,
             Step::Record(change) => change.apply(&self.world.files, planned).map_err(text)?,
             Step::Edit(edit) => {
                 let (present, runs) = (

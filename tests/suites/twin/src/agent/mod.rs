@@ -10,7 +10,7 @@ mod observe;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vm_autoscale_cluster::{AgentReport, AppliedChange, Member, Resize, Round};
+use vm_autoscale_cluster::{AgentReport, AppliedChange, Member, Round};
 use vm_autoscale_decide::{Learned, plan};
 use vm_autoscale_model::ticks::{Runner, Schedule};
 use vm_autoscale_model::{
@@ -19,10 +19,12 @@ use vm_autoscale_model::{
     Shrink, VmId, VmSettings,
 };
 use vm_autoscale_observe::Readings;
+use vm_autoscale_plans::Due;
 use vm_autoscale_plans::{
     HeldMemory, Needed, Prepare, PrepareOrder, Refusal, Release, Rightsize, UndoPrepare,
     memory_at_start,
 };
+use vm_autoscale_preparation::Resize;
 use vm_autoscale_pve::ladder::DimmLimits;
 
 use crate::day::{Command, Trouble};
@@ -126,7 +128,11 @@ impl Process {
                 };
                 return run.run(Prepare::new(order, false)).map(drop);
             }
-            Command::Automatic => return run.run(Prepare::automatic(vm)).map(drop),
+            Command::Automatic => {
+                return run
+                    .run(Prepare::automatic(vm, Due::Preparation, false))
+                    .map(drop);
+            }
             Command::Rightsize(size) => Some(size),
             Command::UndoRightsize => None,
         };
@@ -199,7 +205,7 @@ impl Process {
     }
 
     /// Repairs the agent's values in the files that have changed.
-    fn check_next_starts(&mut self, world: &mut World<'_>) {
+    fn check_next_starts(&mut self, world: &mut World<'_>, settings: &Settings) {
         for guest in &world.day.guests {
             let (id, vm) = (guest.id, world.vm(guest.id));
             let is_offline = vm
@@ -221,7 +227,16 @@ impl Process {
                 continue;
             }
             self.next_starts.insert(id, (vm.text.clone(), is_offline));
-            commands::repair(world, id, is_offline).ok();
+            let mut run = CommandRun {
+                world,
+                id,
+                executor: &mut self.executor,
+                settings,
+                held: &mut self.held,
+                account: self.account.as_ref().map(|(_, account)| account),
+            };
+            run.run(Prepare::automatic(vm_id(id), Due::Repair, is_offline))
+                .ok();
         }
     }
 }
@@ -424,7 +439,7 @@ impl Agent {
             .record_tick(span(now), self.settings.check_interval);
         process.executor.follow_reclaimed(&plan.reclaimed, world);
         process.observer.watch_closely(&plan.reclaimed, world);
-        process.check_next_starts(world);
+        process.check_next_starts(world, &self.settings);
         process.check_conflicts(world);
         for id in process.due_preparations(world, &self.settings) {
             if !self.waits_with(id, Command::Automatic) {

@@ -1,0 +1,347 @@
+//! A guest's configuration together with its baseline, and the writes to its file that `qm set` cannot make.
+
+use crate::authorization::{Denied, is_verbatim, read_config_text, unlocked_config_with_text};
+use crate::baseline::Baseline;
+use crate::facts::VmFacts;
+use crate::files::{FilesError, SharedFiles, config_path, facts_path};
+use crate::notes::{baseline_in_notes, sentence, with_line};
+use crate::preparation_records::{read_record, write_record};
+use vm_autoscale_host::clock;
+use vm_autoscale_model::report::Rightsized;
+use vm_autoscale_model::{
+    ConfiguredOptions, Moment, NodeName, OutcomeCause, SizeOption, UserLimits, VmId, VmSettings,
+};
+use vm_autoscale_preparation::{Applied, Change, GuestFile, Preparation, Record, Repair};
+use vm_autoscale_pve::config_file::ConfigLines;
+use vm_autoscale_pve::{VmConfig, read_notes};
+
+/// The changes of `rightsize` that can be undone in the guest `vm` of `node`. Does not wait for a missing file.
+///
+/// # Errors
+/// The guest has a record, and that or another of its files cannot be read.
+pub fn rightsized(
+    files: &impl SharedFiles,
+    node: &NodeName,
+    vm: VmId,
+) -> Result<Option<Rightsized>, Denied> {
+    let record = read_record(files, vm)?;
+    if !record.may_have_rightsize() {
+        return Ok(None);
+    }
+    let text = read_config_text(files, node, vm)?;
+    let facts = match files.read(&facts_path(vm))? {
+        Some(_) => VmFacts::find(files, node, vm, &text)?,
+        None => None,
+    };
+    let guest = OwnedConfig::new(node, vm, text, facts);
+    Ok(guest.with_record(record).rightsized())
+}
+
+/// A guest's configuration, with its configured sizes.
+#[derive(Debug, Clone)]
+pub struct OwnedConfig {
+    node: NodeName,
+    /// The guest.
+    pub vm: VmId,
+    /// The time of the reading.
+    pub at: Moment,
+    /// The text of the file.
+    pub text: String,
+    /// The present configuration.
+    pub config: VmConfig,
+    /// The sizes without the changes of the agent.
+    pub configured: ConfiguredOptions,
+    /// The record of these sizes; `None` if no agent has changed the guest.
+    pub baseline: Option<Baseline>,
+    /// The lines of the file.
+    pub lines: ConfigLines,
+    /// See [`GuestFile::noted`].
+    noted: ConfiguredOptions,
+    /// See [`GuestFile::unfinished`].
+    unfinished: Vec<SizeOption>,
+}
+
+impl OwnedConfig {
+    /// Reads the guest `vm` of `node`.
+    ///
+    /// # Errors
+    /// The guest is not on the node, or its configuration or shared data cannot be read.
+    pub fn read(files: &impl SharedFiles, node: &NodeName, vm: VmId) -> Result<Self, Denied> {
+        let text = read_config_text(files, node, vm)?;
+        let facts = VmFacts::find(files, node, vm, &text)?;
+        Ok(Self::new(node, vm, text, facts))
+    }
+
+    fn new(node: &NodeName, vm: VmId, text: String, facts: Option<VmFacts>) -> Self {
+        let (config, at) = (VmConfig::parse(&text), clock::now());
+        let unfinished = facts.as_ref().map(|facts| facts.left_pending(&text));
+        let noted = baseline_in_notes(&config, &read_notes(&text).unwrap_or_default());
+        let baseline = facts.map(|mut facts| {
+            facts.accept(&text, at);
+            facts.baseline
+        });
+        let configured =
+            (baseline.as_ref()).map_or(config.configured_options(), |baseline| baseline.own);
+        Self {
+            node: node.clone(),
+            vm,
+            lines: ConfigLines::new(&text),
+            text,
+            config,
+            configured,
+            at,
+            baseline,
+            noted: noted.own,
+            unfinished: unfinished.unwrap_or_default(),
+        }
+    }
+
+    /// The settings `own` with the limits that `manage` and users have set for the guest.
+    ///
+    /// # Errors
+    /// These limits cannot be read.
+    pub fn with_limits(
+        &self,
+        files: &impl SharedFiles,
+        own: &VmSettings,
+    ) -> Result<VmSettings, FilesError> {
+        Ok(own.with_limits(&self.limits(files)?).into_owned())
+    }
+
+    /// The limits that `manage` and users have set for the guest.
+    ///
+    /// # Errors
+    /// They cannot be read.
+    pub fn limits(&self, files: &impl SharedFiles) -> Result<UserLimits, FilesError> {
+        let users = crate::user_settings::read(files, self.vm)?;
+        let is_own = users.identity().can_be(self.config.identity());
+        Ok(if is_own {
+            users.limits.valid_at(self.at)
+        } else {
+            UserLimits::default()
+        })
+    }
+
+    /// What `prepare` and `rightsize` have done to the guest.
+    ///
+    /// # Errors
+    /// The record cannot be read.
+    pub fn preparation(&self, files: &impl SharedFiles) -> Result<Preparation<'_>, FilesError> {
+        Ok(self.with_record(read_record(files, self.vm)?))
+    }
+
+    /// The same, for a reader that must not fail. A record that cannot be read does not count; `doctor` reports it.
+    pub fn known_preparation(&self, files: &impl SharedFiles) -> Preparation<'_> {
+        self.with_record(read_record(files, self.vm).unwrap_or_default())
+    }
+
+    fn with_record(&self, record: Record) -> Preparation<'_> {
+        let file = GuestFile {
+            config: &self.config,
+            lines: &self.lines,
+            configured: self.configured,
+            noted: self.noted,
+            unfinished: &self.unfinished,
+        };
+        Preparation::new(file, record)
+    }
+
+    /// The size option `name`, if the agent set its active value.
+    pub fn set_by_agent(&self, name: &str) -> Option<SizeOption> {
+        self.config
+            .differing_from(&self.configured)
+            .find(|option| option.name() == name)
+    }
+
+    /// The options whose active values differ from the configured ones, including those with a pending value.
+    fn agents_options(&self) -> Vec<SizeOption> {
+        let is = self.config.configured_options();
+        let differs = |option: &SizeOption| is.get(*option) != self.configured.get(*option);
+        SizeOption::ALL.into_iter().filter(differs).collect()
+    }
+
+    /// Writes the configured `balloon` in place of the agent's. Unlike `qm set`, this leaves the running guest its size. An
+    /// auto-ballooned VM keeps `shares: 0`. The caller has held the VM's lock since [`Self::read`].
+    ///
+    /// # Errors
+    /// [`Denied`]: the file is unchanged.
+    pub fn restore_balloon(&self, files: &impl SharedFiles, now: Moment) -> Result<(), Denied> {
+        if self.configured.balloon > Some(self.config.memory.min(self.config.next().memory)) {
+            return Err(Denied::State(OutcomeCause::Edited));
+        }
+        let shares = self
+            .configured
+            .balloon
+            .is_none()
+            .then_some(SizeOption::Shares);
+        self.restore(files, shares.into_iter().chain([SizeOption::Balloon]), now)
+    }
+
+    /// Writes the configured `vcpus` of a stopped VM in place of the agent's. The caller has held the VM's lock since [`Self::read`].
+    ///
+    /// # Errors
+    /// [`Denied`]: the file is unchanged.
+    pub fn restore_vcpus(&self, files: &impl SharedFiles, now: Moment) -> Result<(), Denied> {
+        if self.configured.vcpus > Some(self.config.next().max_vcpus()) {
+            return Err(Denied::State(OutcomeCause::Edited));
+        }
+        self.restore(files, [SizeOption::Vcpus], now)
+    }
+
+    fn restore(
+        &self,
+        files: &impl SharedFiles,
+        which: impl IntoIterator<Item = SizeOption>,
+        now: Moment,
+    ) -> Result<(), Denied> {
+        let (mut lines, mut options) = (self.lines.clone(), Vec::new());
+        for option in which {
+            let (name, value) = (option.name(), option.text(self.configured.get(option)));
+            if self.set_by_agent(name).is_some() {
+                lines.set_now(name, value.as_deref());
+                options.push(value.map_or(("delete", name.to_owned()), |value| (name, value)));
+            }
+        }
+        crate::record_intent(files, &self.node, self.vm, &options, now)?;
+        self.replace(files, &lines.text())
+    }
+
+    fn apply(
+        &self,
+        files: &impl SharedFiles,
+        change: &Change,
+        runs: bool,
+    ) -> Result<Applied, Denied> {
+        let applied = self.preparation(files)?.apply(change, runs);
+        applied.map_err(|why| Denied::State(OutcomeCause::WouldNotStart(why)))
+    }
+
+    /// Makes `change` in the file of a VM; one that `runs` gets pending values. Notes that say nothing of a preparation stay so, unless
+    /// it belongs `in_notes`. The caller has held the VM's lock since [`Self::read`].
+    ///
+    /// # Errors
+    /// The VM would not start, or the files cannot be written. The call can be repeated with a new change.
+    pub fn write(
+        &self,
+        files: &impl SharedFiles,
+        change: &Change,
+        runs: bool,
+        in_notes: bool,
+    ) -> Result<(), Denied> {
+        let applied = self.apply(files, change, runs)?;
+        let notes = (applied.notes.as_ref()).filter(|_| in_notes || sentence::is_in(&self.text));
+        let mut text = sentence::with(&applied.text, notes);
+        // After a release, the guest may still have a size that it needed, and the line about it in its notes.
+        let left = self.agents_options();
+        let is_replaced = |option: &SizeOption| {
+            let name = option.name();
+            change.differences(&self.lines).contains_key(name)
+                || applied.own_pending.iter().any(|it| it == name)
+        };
+        let is_spent = !left.is_empty()
+            && left.iter().all(is_replaced)
+            && VmFacts::read(files, self.vm)?.is_none();
+        if is_spent {
+            text = with_line(&text, None);
+        }
+        let is_new_text = text != self.lines.text();
+        if is_new_text || !applied.configured.is_empty() {
+            write_record(files, self.vm, &applied.intent)?;
+        }
+        if is_new_text {
+            self.replace(files, &text)?;
+        }
+        self.finish(files, &applied)
+    }
+
+    /// Stores that `pct set` is about to make `change`.
+    ///
+    /// # Errors
+    /// The record cannot be read or written. The guest must not be changed.
+    pub fn begin_change(&self, files: &impl SharedFiles, change: &Change) -> Result<(), Denied> {
+        let applied = self.apply(files, change, false)?;
+        Ok(write_record(files, self.vm, &applied.intent)?)
+    }
+
+    /// Stores that `pct set` has made `change`.
+    ///
+    /// # Errors
+    /// The files cannot be read or written.
+    pub fn end_change(&self, files: &impl SharedFiles, change: &Change) -> Result<(), Denied> {
+        self.finish(files, &self.apply(files, change, false)?)
+    }
+
+    /// Writes the baseline and the record for a file that has the values of `applied`.
+    fn finish(&self, files: &impl SharedFiles, applied: &Applied) -> Result<(), Denied> {
+        let text = read_config_text(files, &self.node, self.vm)?;
+        if !applied.configured.is_empty()
+            && self.baseline.is_some()
+            && let Some(mut facts) = VmFacts::find(files, &self.node, self.vm, &text)?
+        {
+            let (config, now) = (VmConfig::parse(&text), clock::now());
+            facts.accept(&text, now);
+            let (was, mut own, mut names) = (facts.baseline.own, facts.baseline.own, Vec::new());
+            for (option, value) in &applied.configured {
+                own.set(*option, *value);
+                names.push(option.name());
+            }
+            // This also forgets the agent's recent values, so that the new size is not mistaken for one of them.
+            facts.baseline.adopt_configured_options(&own, &names);
+            let [is, next] = [&config, config.next()].map(VmConfig::configured_options);
+            facts.baseline.accept_with_pending(&is, &next, &[], now);
+            // A clone has its baseline in its notes, and needs a file only if the configured size has changed.
+            if own != was || files.read(&facts_path(self.vm))?.is_some() {
+                facts.write(files, self.vm)?;
+            }
+        }
+        Ok(write_record(files, self.vm, &applied.record)?)
+    }
+
+    /// Makes the repairs of [`Preparation::next_start`], and returns them. The caller has held the VM's lock since [`Self::read`].
+    ///
+    /// # Errors
+    /// The files cannot be read or written. The call can be repeated.
+    pub fn repair(
+        &self,
+        files: &impl SharedFiles,
+        runs: bool,
+        doubts_dimms: bool,
+        in_notes: bool,
+    ) -> Result<Vec<Repair>, Denied> {
+        let (found, change) = self.preparation(files)?.next_start(doubts_dimms);
+        if !found.repairs.is_empty() {
+            self.write(files, &change, runs, in_notes)?;
+        }
+        Ok(found.repairs)
+    }
+
+    /// Removes the line in the notes and the shared data of a released VM, if pending values of this program replace all that they
+    /// record. The caller has held the VM's lock since [`Self::read`].
+    ///
+    /// # Errors
+    /// The files cannot be read or written.
+    pub fn remove_spent_line(&self, files: &impl SharedFiles) -> Result<(), Denied> {
+        let (preparation, left) = (self.preparation(files)?, self.agents_options());
+        let pending = preparation.pending_of_editions();
+        if !left.is_empty() && left.iter().all(|option| pending.contains(&option.name())) {
+            self.replace(files, &with_line(&self.text, None))?;
+            VmFacts::remove(files, self.vm)?;
+        }
+        Ok(())
+    }
+
+    fn replace(&self, files: &impl SharedFiles, text: &str) -> Result<(), Denied> {
+        let path = config_path(&self.node, self.vm);
+        if !is_verbatim(&self.text) {
+            let why = format!(
+                "/etc/pve/{path} is not UTF-8, so the agent does not write it; correct the file"
+            );
+            return Err(FilesError::Failed(why).into());
+        }
+        // An editor, and the HA manager that moves the file, do not take the lock.
+        if unlocked_config_with_text(files, &self.node, self.vm)?.1 != self.text {
+            return Err(Denied::State(OutcomeCause::ConfigChanged));
+        }
+        Ok(files.replace(&path, text)?)
+    }
+}

@@ -1,0 +1,445 @@
+//! `rightsize` with `prepare`, the agent, power cycles and both undos in every order, and after a kill.
+
+use std::cell::Cell;
+
+use vm_autoscale_cluster::{FilesError, SharedFiles};
+use vm_autoscale_model::report::Rightsized;
+use vm_autoscale_model::{ConfiguredOptions, Cores};
+use vm_autoscale_preparation::{ResizeLimits, ResizeOutcome};
+
+use super::proxmox::ORIGINAL;
+use super::*;
+use Event::{Balloon, PowerCycle, Prepare, Rightsize, UndoPrepare, UndoRightsize};
+
+const SMALLER: Amount = Amount::Memory(Mib(2048));
+const LARGER: Amount = Amount::Memory(Mib(5120));
+const MORE_CORES: Amount = Amount::Cpu(Cores::whole(3));
+const FEWER_CORES: Amount = Amount::Cpu(Cores::whole(1));
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Event {
+    Rightsize(Amount),
+    UndoRightsize,
+    Prepare,
+    UndoPrepare,
+    PowerCycle,
+    /// The agent sets the balloon to this size.
+    Balloon(u64),
+}
+
+impl Node {
+    fn after(config: &str, events: &[Event]) -> Self {
+        let node = Self::with_range(config, 64);
+        for event in events {
+            node.apply(*event, events);
+        }
+        node
+    }
+
+    fn apply(&self, event: Event, past: &[Event]) {
+        let resize =
+            |orders: &[Resize]| self.run(crate::Rightsize::new(vm(), orders.to_vec(), false));
+        match event {
+            Rightsize(size) => {
+                assert_eq!(resize(&[Resize::To(size)]).0.set.left_out, [], "{past:?}")
+            }
+            UndoRightsize => drop(resize(&Resource::ALL.map(Resize::Undo))),
+            Prepare => drop(self.run(crate::Prepare::new(PrepareOrder::for_limits(vm()), false))),
+            UndoPrepare => drop(self.run(crate::UndoPrepare::new(vm(), true))),
+            PowerCycle => assert_eq!(self.power_cycle(), [""; 0], "{past:?}"),
+            Balloon(size) => {
+                self.scale(&format!("shares=0 balloon={size}"));
+                self.settle();
+            }
+        }
+    }
+
+    fn as_configured(&self) -> ConfiguredOptions {
+        let guest = self.guest();
+        let next = guest.config.next_as_configured(&guest.configured);
+        next.configured_options()
+    }
+
+    fn size(&self, resource: Resource) -> Option<Amount> {
+        self.guest()
+            .preparation(&self.files)
+            .unwrap()
+            .sizes(resource)[1]
+    }
+
+    fn rightsized(&self) -> Option<Rightsized> {
+        vm_autoscale_cluster::rightsized(&self.files, &node(), vm()).unwrap()
+    }
+}
+
+/// All sequences of `events` in which each occurs at most once.
+fn orders(events: &[Event]) -> Vec<Vec<Event>> {
+    let mut all = vec![Vec::new()];
+    for (place, first) in events.iter().enumerate() {
+        let mut rest = events.to_vec();
+        rest.remove(place);
+        all.extend(
+            orders(&rest)
+                .into_iter()
+                .map(|rest| [vec![*first], rest].concat()),
+        );
+    }
+    all
+}
+
+fn is_resized(past: &[Event]) -> bool {
+    let last = past
+        .iter()
+        .rfind(|it| matches!(it, Rightsize(_) | UndoRightsize));
+    matches!(last, Some(Rightsize(_)))
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn in_every_order_the_vm_starts_keeps_what_it_has_and_gets_its_file_back() {
+    let original = Node::after(ORIGINAL, &[]).guest().text;
+    for size in [SMALLER, LARGER, MORE_CORES, FEWER_CORES] {
+        for past in orders(&[
+            Rightsize(size),
+            Prepare,
+            PowerCycle,
+            UndoPrepare,
+            UndoRightsize,
+        ]) {
+            let Some((last, before)) = past.split_last() else {
+                continue;
+            };
+            let node = Node::after(ORIGINAL, before);
+            let had = node.guest().config;
+            node.apply(*last, &past);
+            let has = node.guest().config;
+            let is_kept = has.plugged_vcpus() >= had.plugged_vcpus()
+                && has.memory_given() >= had.memory_given();
+            assert!(is_kept || *last == PowerCycle, "{past:?}");
+            assert_eq!(node.rightsized().is_some(), is_resized(&past), "{past:?}");
+            assert_eq!(
+                node.size(size.resource()) == Some(size),
+                is_resized(&past),
+                "{past:?}"
+            );
+            assert_eq!(node.findings(), [""; 0], "{past:?}");
+
+            for undos in [[UndoPrepare, UndoRightsize], [UndoRightsize, UndoPrepare]] {
+                let node = Node::after(ORIGINAL, &[&past, &undos[..1]].concat());
+                if is_resized(&past) && undos[0] == UndoPrepare {
+                    let has = vm_autoscale_pve::advice::resize::size_of(
+                        &node.as_configured(),
+                        size.resource(),
+                    );
+                    assert_eq!(has, Some(size), "{past:?}");
+                }
+                node.apply(undos[1], &past);
+                node.power_cycle();
+                assert_eq!(node.guest().text, original, "{past:?}, {undos:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_reduced_vm_gets_the_new_configured_size_and_the_agent_sees_no_edit_by_hand() {
+    let auto = format!("balloon: 3072\n{ORIGINAL}");
+    for (config, start) in [
+        (ORIGINAL, &[][..]),
+        (&auto, &[]),
+        (ORIGINAL, &[Prepare, PowerCycle]),
+    ] {
+        let start = [start, &[Balloon(3500)]].concat();
+        let before = Node::after(config, &start).as_configured();
+        for size in [SMALLER, LARGER] {
+            for past in orders(&[Rightsize(size), Balloon(1536), PowerCycle, UndoRightsize]) {
+                let node = Node::after(config, &[&start, &past, &[PowerCycle][..]].concat());
+                // This is what a release restores.
+                let configured = node.guest().configured;
+                if is_resized(&past) {
+                    let overhead = configured.most_memory().as_f64() - size.value();
+                    assert!(
+                        (0.0..256.0).contains(&overhead),
+                        "{config}{start:?}{past:?}"
+                    );
+                    assert_eq!(node.size(Resource::Memory), Some(size));
+                } else {
+                    assert_eq!(configured, before, "{config}{start:?}{past:?}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_resized_vm_is_prepared_like_one_that_has_always_had_that_size() {
+    let node = Node::after(
+        ORIGINAL,
+        &[
+            Prepare,
+            PowerCycle,
+            Rightsize(SMALLER),
+            Rightsize(FEWER_CORES),
+        ],
+    );
+    let always = ORIGINAL
+        .replace("4096", "2048")
+        .replace("cores: 2", "cores: 1");
+    assert_eq!(node.values(), Node::after(&always, &[Prepare]).values());
+    let done = node.rightsized().unwrap().memory.unwrap();
+    assert_eq!((done.from, done.to, done.pending), (4096.0, 2048.0, true));
+    node.power_cycle();
+    assert!(!node.rightsized().unwrap().is_pending());
+}
+
+/// The files of a program that is killed after a number of writes.
+struct Killed<'a>(&'a Files, Cell<usize>);
+
+impl SharedFiles for Killed<'_> {
+    fn read(&self, path: &str) -> Result<Option<String>, FilesError> {
+        self.0.read(path)
+    }
+
+    fn read_settled(&self, path: &str) -> Result<Option<String>, FilesError> {
+        self.read(path)
+    }
+
+    fn list(&self, path: &str) -> Result<Vec<String>, FilesError> {
+        self.0.list(path)
+    }
+
+    fn replace(&self, path: &str, text: &str) -> Result<(), FilesError> {
+        self.1
+            .set(self.1.get().checked_sub(1).ok_or(FilesError::Busy)?);
+        self.0.replace(path, text)
+    }
+
+    fn remove(&self, path: &str) -> Result<bool, FilesError> {
+        self.0.remove(path)
+    }
+
+    fn make_dir(&self, _: &str) -> Result<bool, FilesError> {
+        Ok(true)
+    }
+
+    fn remove_dir(&self, _: &str) -> Result<bool, FilesError> {
+        Ok(true)
+    }
+
+    fn ask_to_expire(&self, _: &str) {}
+
+    fn quorate(&self) -> Result<bool, FilesError> {
+        Ok(true)
+    }
+}
+
+#[test]
+fn after_a_kill_at_any_write_the_command_can_be_repeated_or_undone() {
+    let limits = ResizeLimits {
+        places: places(),
+        keeps_ceiling: false,
+        may_raise: true,
+    };
+    for start in [&[][..], &[Prepare], &[Prepare, PowerCycle, Balloon(3500)]] {
+        for size in [SMALLER, LARGER] {
+            let whole = Node::after(ORIGINAL, &[start, &[Rightsize(size)]].concat());
+            let before = Node::after(ORIGINAL, start).as_configured();
+            for (writes, repeats) in (0..4).flat_map(|writes| [(writes, false), (writes, true)]) {
+                let node = Node::after(ORIGINAL, start);
+                let guest = node.guest();
+                let preparation = guest.preparation(&node.files).unwrap();
+                let ResizeOutcome::Change(plan) =
+                    preparation.resize(Resize::To(size), &limits, guest.at)
+                else {
+                    panic!("{start:?}")
+                };
+                let written = guest.write(
+                    &Killed(&node.files, writes.into()),
+                    &plan.change,
+                    true,
+                    true,
+                );
+                assert!(written.is_err() || writes > 2);
+                if repeats {
+                    node.apply(Rightsize(size), start);
+                    assert_eq!(node.values(), whole.values(), "{start:?} {writes}");
+                }
+                node.apply(UndoRightsize, start);
+                assert_eq!(node.as_configured(), before, "{start:?} {writes}");
+                node.apply(UndoPrepare, start);
+                assert_eq!(
+                    (node.values(), node.as_configured().shares),
+                    ([0, 2, 0, 4096], None)
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn a_size_that_somebody_else_has_set_stays() {
+    let node = Node::after(ORIGINAL, &[]);
+    let why = |order| {
+        node.run(crate::Rightsize::new(vm(), [order], false))
+            .0
+            .set
+            .left_out
+            .remove(0)
+            .why
+    };
+    node.qm("memory=3000");
+    assert!(why(Resize::To(SMALLER)).contains("pending change of `memory`"));
+    node.apply(Rightsize(MORE_CORES), &[]);
+    node.qm("cores=8");
+    assert_eq!(node.rightsized(), None);
+    assert!(why(Resize::Undo(Resource::Cpu)).contains("before, it was 2 cores"));
+}
+
+#[test]
+fn after_a_rollback_the_undos_refer_to_the_snapshot() {
+    let prepared = [Prepare, PowerCycle];
+    let resized = [Prepare, PowerCycle, Rightsize(SMALLER), PowerCycle];
+    for (start, event, memory) in [
+        (&prepared[..], Rightsize(SMALLER), 4096),
+        (&resized, UndoRightsize, 2048),
+    ] {
+        let node = Node::after(ORIGINAL, start);
+        node.snapshot("s");
+        node.apply(event, start);
+        node.roll_back("s");
+        assert_eq!(node.rightsized().is_some(), is_resized(start));
+        assert_eq!(node.findings(), [""; 0]);
+        node.apply(UndoPrepare, start);
+        assert_eq!(node.as_configured().memory, Mib(memory));
+    }
+}
+
+#[test]
+fn a_repair_of_shares_during_a_pending_undo_ends_also_after_a_kill_and_in_a_stopped_vm() {
+    // A VM keeps its pending values while it is off after a reset of the node.
+    for (runs, writes) in (0..5).flat_map(|writes| [(true, writes), (false, writes)]) {
+        let node = Node::after(ORIGINAL, &[Prepare, PowerCycle, UndoPrepare]);
+        node.qm("shares=");
+        node.guest()
+            .repair(&Killed(&node.files, writes.into()), runs, false, true)
+            .ok();
+        node.guest().repair(&node.files, runs, false, true).unwrap();
+        assert_eq!(
+            node.guest().repair(&node.files, runs, false, true).unwrap(),
+            []
+        );
+        let config = node.guest().config;
+        assert_eq!(
+            (config.shares, config.next().shares),
+            (runs.then_some(0), None),
+            "{runs} {writes}"
+        );
+        assert_eq!(config.next().memory, Mib(4096));
+    }
+}
+
+#[test]
+fn the_undo_brings_back_the_last_size_that_the_guest_had() {
+    let memory = |events: &[Event]| Node::after(ORIGINAL, events).as_configured().memory;
+    let (first, second) = (Rightsize(SMALLER), Rightsize(LARGER));
+    assert_eq!(memory(&[first, second, UndoRightsize]), Mib(4096));
+    assert_eq!(
+        memory(&[first, PowerCycle, second, UndoRightsize]),
+        Mib(2048)
+    );
+}
+
+/// The record of `node` as a release before 0.7.0 would write it back.
+fn earlier_record(node: &Node) -> serde_json::Value {
+    let mut record: serde_json::Value = serde_json::from_str(&node.record().unwrap()).unwrap();
+    record.as_object_mut().unwrap().remove("histories");
+    record
+}
+
+#[test]
+fn a_record_that_an_earlier_release_has_rewritten_means_the_same() {
+    for past in orders(&[Prepare, PowerCycle, Rightsize(LARGER), UndoPrepare])
+        .into_iter()
+        .filter(|it| it.len() > 2)
+    {
+        let (node, same) = (Node::after(ORIGINAL, &past), Node::after(ORIGINAL, &past));
+        node.files
+            .put(RECORD, Some(&earlier_record(&node).to_string()));
+        for event in [UndoPrepare, UndoRightsize] {
+            let [has, wanted] =
+                [&node, &same].map(|it| (it.values(), it.size(Resource::Memory), it.findings()));
+            assert_eq!(has, wanted, "{past:?}");
+            [&node, &same].iter().for_each(|it| it.apply(event, &past));
+        }
+        assert_eq!(node.values(), [0, 2, 0, 4096], "{past:?}");
+    }
+}
+
+#[test]
+fn a_record_of_0_2_0_is_extended_and_stays_readable_for_that_release() {
+    let node = Node::after(
+        "balloon: 4096\ncores: 2\nmemory: 6144\nostype: l26\nshares: 0\n",
+        &[],
+    );
+    let record = r#"{"uuid":null,"uid":null,"deflate_on_oom":false,"format":1,"options":{
+        "balloon":{"before":null,"staged":["4096"]},"memory":{"before":"4096","staged":["6144"]},
+        "shares":{"before":null,"staged":["0"]}}}"#;
+    node.files.put(RECORD, Some(record));
+    node.apply(Rightsize(SMALLER), &[]);
+    let stored = earlier_record(&node);
+    let memory = serde_json::json!({"before": "2048", "staged": ["3072", "6144"]});
+    assert_eq!(
+        (&stored["format"], &stored["options"]["memory"]),
+        (&1.into(), &memory)
+    );
+    node.apply(UndoPrepare, &[]);
+    assert_eq!(node.values(), [0, 2, 0, 2048]);
+}
+
+#[test]
+fn a_change_that_0_3_0_left_planned_applies_once_the_guest_has_its_values() {
+    let (done, node) = (
+        Node::after(ORIGINAL, &[Rightsize(SMALLER)]),
+        Node::after(ORIGINAL, &[]),
+    );
+    let after = earlier_record(&done);
+    // That release nested a whole record, and marked the command with an empty `resized`.
+    let values = &after["resized"]["memory"]["after"]["actual"];
+    let killed = serde_json::json!({
+        "uuid": null, "uid": null, "options": {}, "deflate_on_oom": false, "format": 1,
+        "written": after["written"], "resized": {}, "planned": [values, after],
+    });
+    node.files.put(RECORD, Some(&killed.to_string()));
+    assert_eq!(node.rightsized(), None);
+    node.qm("memory=2048");
+    assert_eq!(node.rightsized(), done.rightsized());
+    node.apply(UndoRightsize, &[]);
+    assert_eq!(node.values(), [0, 2, 0, 4096]);
+}
+
+#[test]
+fn an_edit_that_an_earlier_release_has_seen_is_not_followed_but_the_next_one_is() {
+    for edit in [
+        "cores=8 vcpus=4 memory=16384 balloon=8192",
+        "memory=6144",
+        "balloon= shares=",
+    ] {
+        let node = Node::after(ORIGINAL, &[Prepare, PowerCycle]).stopped();
+        node.qm(edit);
+        node.files
+            .put(RECORD, Some(&earlier_record(&node).to_string()));
+        let (node, had) = (node.automatic(), |it: &Node| {
+            it.as_configured().most_memory()
+        });
+        let before = had(&node);
+        node.settle();
+        assert!((before..before + Mib(64)).contains(&had(&node)), "{edit}");
+        node.qm("memory=20480");
+        node.settle();
+        assert_eq!(
+            node.size(Resource::Memory),
+            Some(Amount::Memory(Mib(20480))),
+            "{edit}"
+        );
+    }
+}

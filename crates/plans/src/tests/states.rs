@@ -1,0 +1,351 @@
+//! Each state of a preparation with each event. The same VM without the agent says which size is right.
+
+use super::proxmox::ORIGINAL;
+use super::*;
+
+type Step = fn(&Node);
+
+/// How a VM comes to each state. The agent reacts after each step, and the steps of the agent leave the plain VM alone.
+const STATES: [(&str, &[Step]); 13] = [
+    ("pending", &[]),
+    ("prepared", &[cycle]),
+    ("grown", &[cycle, |it| scale(it, "vcpus=4 balloon=6000")]),
+    ("reduced", &[cycle, |it| scale(it, "vcpus=1 balloon=3000")]),
+    ("reduced while pending", &[|it| scale(it, "balloon=3000")]),
+    (
+        "edit pending",
+        &[cycle, |it| edit(it, "cores=3 memory=6144")],
+    ),
+    (
+        "edited",
+        &[cycle, |it| edit(it, "cores=3 memory=6144"), cycle],
+    ),
+    (
+        "edited while stopped",
+        &[cycle, |it| {
+            edit(it, "cores=3 memory=6144");
+            cycle(it);
+        }],
+    ),
+    ("undo pending", &[cycle, undo]),
+    ("undone", &[cycle, undo, cycle]),
+    ("reverted", &[Node::revert]),
+    ("rolled back", &[cycle, |it| it.roll_back("s0")]),
+    (
+        "copy",
+        &[cycle, Node::clone_elsewhere, |it| it.snapshot("s0")],
+    ),
+];
+
+const EVENTS: [(&str, &[Step]); 17] = [
+    ("nothing", &[]),
+    ("a larger size", &[|it| edit(it, "cores=5 memory=10240")]),
+    (
+        "a larger size, and a start at once",
+        &[|it| {
+            edit(it, "cores=5 memory=10240");
+            cycle(it);
+        }],
+    ),
+    (
+        "a smaller size",
+        &[|it| edit(it, "cores=1 memory=2048 balloon=2048")],
+    ),
+    ("a playbook that runs twice", &[playbook, playbook]),
+    (
+        "doubling in the dialogs",
+        &[|it| edit(it, "cores=4 vcpus= memory=8192 balloon= shares=")],
+    ),
+    (
+        "doubling by Terraform",
+        &[|it| edit(it, "memory=8192 balloon=0")],
+    ),
+    (
+        "an edit and Revert",
+        &[cycle, |it| edit(it, "cores=5 memory=10240"), Node::revert],
+    ),
+    (
+        "the first values from a tool",
+        &[|it| edit(it, "cores=2 memory=4096 balloon=1024")],
+    ),
+    ("a deleted `shares`", &[|it| edit(it, "shares=")]),
+    (
+        "a rollback to before the preparation",
+        &[|it| it.roll_back("s0")],
+    ),
+    (
+        "that rollback, and doubling",
+        &[
+            |it| it.roll_back("s0"),
+            |it| edit(it, "cores=4 memory=8192"),
+        ],
+    ),
+    (
+        "a rollback after a resize",
+        &[
+            |it| it.snapshot("s1"),
+            playbook,
+            cycle,
+            |it| it.roll_back("s1"),
+        ],
+    ),
+    (
+        "a rollback after an undo",
+        &[|it| it.snapshot("s1"), undo, cycle, |it| it.roll_back("s1")],
+    ),
+    ("a clone", &[Node::clone_elsewhere]),
+    (
+        "a clone that a playbook resizes",
+        &[|it| {
+            it.clone_elsewhere();
+            edit(it, "cores=5 memory=10240");
+        }],
+    ),
+    ("an undo", &[undo]),
+];
+
+fn has_agent(node: &Node) -> bool {
+    node.settings.profiles["default"].prepare
+}
+
+fn cycle(node: &Node) {
+    node.power_cycle();
+}
+
+fn edit(node: &Node, words: &str) {
+    assert!(node.qm(words), "{words}: {}", node.guest().text);
+}
+
+fn playbook(node: &Node) {
+    edit(node, "cores=6 memory=14336 balloon=14336");
+}
+
+fn scale(node: &Node, words: &str) {
+    if has_agent(node) {
+        node.scale(words);
+    }
+}
+
+fn undo(node: &Node) {
+    node.run(UndoPrepare::new(vm(), true));
+}
+
+/// The cores and the memory with which the VM starts when the agent does not scale it.
+fn size(node: &Node) -> (u64, u64) {
+    let guest = node.guest();
+    let next = guest.config.next_as_configured(&guest.configured);
+    (
+        next.plugged_vcpus().into(),
+        next.configured_options().most_memory().0,
+    )
+}
+
+#[test]
+fn in_each_state_each_event_leaves_the_vm_the_size_of_a_plain_one() {
+    let mut faults = Vec::new();
+    for config in [ORIGINAL.to_owned(), format!("balloon: 1024\n{ORIGINAL}")] {
+        for ((state, before), (event, steps)) in STATES
+            .iter()
+            .flat_map(|it| EVENTS.iter().map(move |event| (it, event)))
+        {
+            let (ours, plain) = (
+                Node::with_range(&config, 64).automatic(),
+                Node::with_range(&config, 64),
+            );
+            for node in [&ours, &plain] {
+                let snapshot: Step = |it| it.snapshot("s0");
+                for step in [&snapshot]
+                    .into_iter()
+                    .chain(*before)
+                    .chain(*steps)
+                    .chain([&(cycle as Step)])
+                {
+                    step(node);
+                    if has_agent(node) {
+                        node.settle();
+                    }
+                }
+            }
+            let ((cores, memory), wanted) = (size(&ours), size(&plain));
+            // Only the notes of a reduced copy name its size, and they raise nothing.
+            let is_unconfirmed = state.starts_with("reduced") && event.starts_with("a clone");
+            let has_size = cores == wanted.0 && (wanted.1..wanted.1 + 512).contains(&memory);
+            let (findings, text) = (ours.findings(), ours.guest().text);
+            let is_prepared = ours.guest().preparation(&ours.files).unwrap().is_prepared();
+            undo(&ours);
+            ours.power_cycle();
+            let is_restored = size(&ours) == wanted && ours.guest().configured.shares.is_none();
+            let is_in_notes = text.contains("<!-- vm-autoscale prepared");
+            if !(has_size || is_unconfirmed)
+                || !findings.is_empty()
+                || !is_restored
+                || is_in_notes != is_prepared
+            {
+                faults.push(format!(
+                    "{state}, {event}: not {wanted:?}; {findings:?}\n{text}\nafter the undo:\n{}",
+                    ours.backup()
+                ));
+            }
+        }
+    }
+    assert!(
+        faults.is_empty(),
+        "{} faults\n{}",
+        faults.len(),
+        faults.join("\n")
+    );
+}
+
+/// A node with the prepared VM, which has been restarted.
+fn prepared(config: &str) -> Node {
+    let node = Node::with_range(config, 64).automatic();
+    node.settle();
+    assert_eq!(node.power_cycle(), [""; 0]);
+    node.settle();
+    node
+}
+
+#[test]
+fn a_preparation_leaves_the_running_vm_alone_but_ends_auto_ballooning() {
+    for (minimum, raised) in [("", None), ("balloon: 1024\n", Some(Mib(4096)))] {
+        let node = Node::with_range(&format!("{minimum}{ORIGINAL}"), 64).automatic();
+        assert_eq!(node.settle(), raised);
+        let running = node.guest().config;
+        assert_eq!(
+            (running.plugged_vcpus(), running.memory_given()),
+            (2, Mib(4096))
+        );
+        assert_eq!(node.values(), [2, 4, 4198, 8192]);
+    }
+}
+
+#[test]
+fn a_smaller_size_waits_for_the_power_cycle_unless_only_the_balloon_is_set_and_the_guest_fits() {
+    for (words, is_automatic, running) in [
+        ("memory=2048 balloon=2048", true, 4198),
+        ("balloon=1100", true, 4198),
+        ("balloon=1100", false, 4198),
+        ("memory=1100 balloon=1100", false, 4198),
+        ("balloon=2048", true, 2048),
+        ("balloon=2048", false, 2048),
+    ] {
+        let mut node = prepared(ORIGINAL);
+        node.settings.profiles.get_mut("default").unwrap().prepare = is_automatic;
+        edit(&node, words);
+        let wanted = node.guest().config.memory_given().0;
+        let raised = node.settle();
+        assert_eq!(node.guest().config.balloon, Some(Mib(running)), "{words}");
+        assert_eq!(
+            raised,
+            (running > wanted).then_some(Mib(running)),
+            "{words}"
+        );
+        assert!((wanted..wanted + 256).contains(&size(&node).1), "{words}");
+    }
+}
+
+#[test]
+fn the_minimum_of_a_playbook_never_becomes_the_size_of_the_running_vm() {
+    let node = prepared(&format!("balloon: 1024\n{ORIGINAL}"));
+    for words in [
+        "balloon=1024",
+        "memory=4096 balloon=1024",
+        "memory=4096 balloon=1024",
+    ] {
+        edit(&node, words);
+        assert_eq!(node.settle(), Some(Mib(4198)), "{words}");
+        assert_eq!(node.guest().config.memory_given(), Mib(4198), "{words}");
+    }
+    node.power_cycle();
+    let config = node.guest().config;
+    assert_eq!(
+        (config.memory, config.balloon, config.shares),
+        (Mib(4096), Some(Mib(1024)), None)
+    );
+}
+
+#[test]
+fn revert_of_one_option_drops_the_others_of_its_edition() {
+    let node = prepared(ORIGINAL);
+    edit(&node, "cores=3 memory=6144");
+    node.settle();
+    edit(&node, "cores=4 memory=8192");
+    node.settle();
+    assert_eq!(
+        (node.values(), node.guest().config.pending),
+        ([2, 4, 4198, 8192], Vec::new())
+    );
+}
+
+#[test]
+fn a_restored_backup_has_its_size_also_if_it_was_scaled_then() {
+    for scaled in ["", "vcpus=4 balloon=6000", "vcpus=1 balloon=3000"] {
+        let node = prepared(ORIGINAL);
+        node.scale(scaled);
+        let backup = node.backup();
+        playbook(&node);
+        node.settle();
+        node.power_cycle();
+        node.settle();
+        node.restore(&backup);
+        node.settle();
+        assert_eq!(node.values(), [2, 4, 4198, 8192], "{scaled}");
+    }
+}
+
+#[test]
+fn a_vm_without_a_record_or_the_line_is_plain_and_gets_only_a_warning() {
+    let node = prepared(ORIGINAL);
+    let without_notes = node.backup().split_once('\n').unwrap().1.to_owned();
+    node.files
+        .put(&RECORD.replace("101", "9000"), node.record().as_deref());
+    node.files.put(RECORD, None);
+    node.put(&without_notes);
+    undo(&node);
+    assert_eq!(node.guest().text, without_notes);
+    let state = vm_autoscale_cluster::GuestState {
+        is_managed: true,
+        runs: true,
+        doubts_dimms: false,
+    };
+    let found =
+        vm_autoscale_cluster::Aftermath::read(&node.files, &super::node(), vm(), state).unwrap();
+    assert!(found.next_start.sentences(vm())[0].contains("`prepare` gave to VM 9000"));
+}
+
+#[test]
+fn a_forged_line_gives_a_vm_no_more_than_it_has() {
+    let has = format!("balloon: 2048\n{ORIGINAL}shares: 0\nvcpus: 1\n");
+    for edition in [
+        "memory=65536/4096 balloon=/2048 shares=/0",
+        "memory=4096/4096 balloon=/2048 shares=/0 interim",
+        "memory=x/4096 balloon=/2048 shares=/0",
+        "cores=64/2 vcpus=/1 cpulimit=/",
+        "cores=2/2 vcpus=/1 cpulimit=/",
+    ] {
+        let node = Node::with_range(
+            &format!("#<!-- vm-autoscale prepared version=1; sockets=1 {edition} -->\n{has}"),
+            64,
+        );
+        node.settle();
+        undo(&node);
+        assert_eq!(node.values(), [1, 2, 2048, 4096], "{edition}");
+    }
+}
+
+#[test]
+fn a_template_is_prepared_only_if_the_admin_names_it() {
+    let mut node = Node::with_range(&format!("{ORIGINAL}template: 1\n"), 64)
+        .automatic()
+        .stopped();
+    node.settle();
+    assert_eq!(node.values(), [0, 2, 0, 4096]);
+    let own = node.settings.profiles["default"].clone();
+    let section = vm_autoscale_model::VmEntry {
+        profile: None,
+        by_profile: [("default".to_owned(), Ok(own.into()))].into(),
+    };
+    node.settings.vms.insert(vm(), section);
+    node.settle();
+    assert_eq!(node.values(), [2, 4, 4198, 8192]);
+}

@@ -1,0 +1,335 @@
+//! Checks the configuration with which a VM would really start, with the values of the agent and of `prepare`.
+//!
+//! Other tools can change a ceiling or its holder. If vm-autoscale set the other one, a [`Repair`] corrects it. Anything else is a
+//! [`Conflict`] that the admin must resolve.
+
+use std::fmt;
+
+use crate::Preparation;
+use crate::change::{Change, Timing, start_fault};
+use crate::file::{agree, number, top};
+use crate::record::Edition;
+use crate::state::{Origin, Source, State};
+use vm_autoscale_model::{Mib, Resource, SizeOption, VmId};
+use vm_autoscale_pve::{Hotplug, VmConfig, start_rules};
+
+/// The result of the check.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NextStart {
+    /// The values that this program has to correct.
+    pub repairs: Vec<Repair>,
+    /// What is wrong even after the repairs.
+    pub conflicts: Vec<Conflict>,
+}
+
+/// A value that vm-autoscale set and that no longer fits the configuration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Repair {
+    /// `vcpus` is above the cores of the next start, and gets this value.
+    Vcpus(Option<u32>),
+    /// `shares: 0` was deleted.
+    Shares,
+    /// The agent's `balloon` would leave no memory to a guest whose DIMMs stay offline. It is reset to the configured value.
+    Balloon(Option<Mib>),
+    /// A minimum for auto-ballooning has become the size of the running guest, because of our `shares: 0`.
+    Squeezed,
+    /// Another tool has put the size of this resource back, and our other options must go too.
+    TakenBack(Resource),
+    /// The record or the file lags behind a power cycle, a rollback or a command of the agent. The admin need not know.
+    Outdated,
+}
+
+/// A combination of options that only the admin can resolve.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Conflict {
+    /// Proxmox VE would refuse the start, for this reason.
+    NoStart(String),
+    /// The VM pins more memory than its balloon leaves to the guest.
+    Pinned {
+        /// The memory of the VM.
+        pins: Mib,
+        /// The size of the balloon.
+        has: Mib,
+    },
+    /// Somebody changed `cores` or `memory` to `size`, but the `option` that `prepare` set keeps the guest below that.
+    HeldBack {
+        /// `vcpus` or `balloon`.
+        option: SizeOption,
+        /// The new `cores` or `memory`.
+        size: u64,
+    },
+    /// This option was changed, so the VM takes its whole ceiling. The value would limit the VM again.
+    Unheld(SizeOption, u64),
+    /// The configured `balloon` would leave no memory to a guest whose DIMMs stay offline.
+    DimmsBelowBalloon,
+    /// The VM has the values of a preparation of this other VM, but neither a record nor the line in its notes.
+    LooksPrepared(VmId),
+}
+
+impl NextStart {
+    /// The findings about `vm` with their remedies, one sentence each.
+    pub fn sentences(&self, vm: VmId) -> Vec<String> {
+        let faults = self.repairs.iter().filter(|repair| repair.is_news());
+        let faults = faults.map(|repair| {
+            let flag = if matches!(repair, Repair::TakenBack(_)) { "--undo" } else { "--yes" };
+            format!("{repair}; the agent repairs this if the VM is managed; otherwise run `vm-autoscale prepare {vm} {flag}`")
+        });
+        faults
+            .chain(self.conflicts.iter().map(|conflict| conflict.sentence(vm)))
+            .collect()
+    }
+}
+
+impl Repair {
+    /// Whether an admin wants to know of the fault.
+    pub fn is_news(self) -> bool {
+        self != Self::Outdated
+    }
+}
+
+impl fmt::Display for Repair {
+    /// The fault.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Vcpus(_) => "vcpus is above the new cores, so the VM would not start",
+            Self::Shares => "shares: 0 was deleted, so auto-ballooning would raise the VM to its ceiling",
+            Self::Balloon(_) => {
+                "the guest may boot without its DIMMs, and the `balloon` value that the agent set would then leave it no memory"
+            }
+            Self::Squeezed => "with the `shares: 0` of its preparation, the new minimum memory is the size of the running guest",
+            Self::TakenBack(Resource::Cpu) => "its cores are back at the configured size, but the other CPU options of its preparation remain",
+            Self::TakenBack(Resource::Memory) => {
+                "its memory is back at the configured size, but `shares: 0` of its preparation remains"
+            }
+            Self::Outdated => "the record of its preparation is outdated",
+        })
+    }
+}
+
+impl Conflict {
+    fn sentence(&self, vm: VmId) -> String {
+        let undo = format!("`vm-autoscale prepare {vm} --undo` undoes the preparation");
+        match self {
+            Self::NoStart(why) => {
+                format!("the VM would not start again: {why}; correct that with `qm set {vm}`")
+            }
+            Self::Pinned { pins, has } => format!(
+                "the VM pins all of its {pins} on the node, but the balloon leaves the guest only {has}, and the agent \
+                 cannot change that; `qm set {vm} --delete balloon` gives the guest all of its memory"
+            ),
+            Self::HeldBack { option, size } => {
+                let (name, shown) = (option.name(), option.show(Some(*size)));
+                format!(
+                    "the VM was resized, but the {name} value that `prepare` set keeps the guest at its earlier size; `qm \
+                     set {vm} --{name} {size}` gives it {shown}, and {undo}"
+                )
+            }
+            Self::Unheld(option, value) => {
+                let name = option.name();
+                format!(
+                    "the {name} value that `prepare` set was changed, so the VM takes its whole ceiling; `qm set {vm} \
+                     --{name} {value}` limits it again, and {undo}"
+                )
+            }
+            Self::DimmsBelowBalloon => format!(
+                "the guest may boot without its DIMMs, and would then hang because balloon is below memory; \
+                 run `qm set {vm} --delete balloon`, or remove memory from hotplug"
+            ),
+            Self::LooksPrepared(like) => format!(
+                "the VM has the options that `prepare` gave to VM {like}, but nothing shows that it is a copy of that VM, so they count \
+                 as yours; if it is a copy, set its size with `qm set {vm} --cores N --memory MIB --delete vcpus,balloon,shares`"
+            ),
+        }
+    }
+}
+
+impl Preparation<'_> {
+    /// Checks the next start, and returns the findings with the change that makes their repairs. `doubts_dimms` says that the guest
+    /// may not bring its DIMMs online at boot; that also goes for a guest whose memory hotplug is still pending.
+    pub fn next_start(&self, doubts_dimms: bool) -> (NextStart, Change) {
+        let (mut found, mut change) = (NextStart::default(), self.no_change());
+        if !self.file.is_vm() {
+            return (found, change);
+        }
+        let is_outdated = self.source != Source::Record
+            || self.stored.intent.is_some()
+            || change.record.histories != self.record.histories;
+        for resource in Resource::ALL {
+            if let Some((repair, edition, timing)) = self.repair_of(resource) {
+                found.repairs.push(repair);
+                self.set(&mut change, edition.clone(), timing);
+            }
+        }
+        if !self.file.config.template {
+            let as_configured = self.file.config.next_as_configured(&self.file.configured);
+            self.check_start(&as_configured, &mut found);
+            self.check_memory(&as_configured, doubts_dimms, &mut found);
+            let conflicts =
+                Resource::ALL.map(|resource| self.conflict_of(resource, &as_configured));
+            found.conflicts.extend(conflicts.into_iter().flatten());
+        }
+        for repair in &found.repairs {
+            let (option, value) = match repair {
+                Repair::Vcpus(vcpus) => (SizeOption::Vcpus, vcpus.map(u64::from)),
+                Repair::Balloon(size) => (SizeOption::Balloon, size.map(|size| size.0)),
+                _ => continue,
+            };
+            if !change.has_target(option.method().resource()) {
+                change
+                    .others
+                    .insert(option.name().to_owned(), option.text(value));
+            }
+        }
+        if is_outdated && found.repairs.is_empty() {
+            found.repairs.push(Repair::Outdated);
+        }
+        (found, change)
+    }
+
+    /// The repair that the state of `resource` asks for, with the edition to write.
+    fn repair_of(&self, resource: Resource) -> Option<(Repair, &Edition, Timing)> {
+        let (file, classified) = (&self.file, self.classified(resource));
+        let (now, running) = (file.next(resource), file.running(resource));
+        let fault = |values, edition: &Edition| {
+            let [has, wanted] = [values, &edition.written].map(|it| file.options(it));
+            if edition.holder != Some(SizeOption::Balloon)
+                || !agree(values, &edition.written, top(values))
+            {
+                None
+            } else if has.shares.is_none() && has.auto_ballooning().can_lower() {
+                Some(Repair::Shares)
+            } else {
+                (has.most_memory() < wanted.most_memory()).then_some(Repair::Squeezed)
+            }
+        };
+        match &classified.state {
+            State::TakenBack(plain) => Some((Repair::TakenBack(resource), plain, Timing::Restore)),
+            State::Incomplete(edition)
+                if classified.origin == Origin::Restored || self.source == Source::Intent =>
+            {
+                Some((Repair::Outdated, edition, Timing::Raise))
+            }
+            State::Incomplete(edition) => {
+                let earlier = classified.history.running().unwrap_or(edition);
+                Some((
+                    fault(&running, earlier).unwrap_or(Repair::Outdated),
+                    edition,
+                    Timing::Restore,
+                ))
+            }
+            // The running VM has its ceiling until the power cycle.
+            State::Plain(edition) | State::Prepared(edition) => {
+                let earlier = classified
+                    .history
+                    .running()
+                    .filter(|_| !agree(&now, &running, top(&now)))?;
+                Some((fault(&running, earlier)?, edition, Timing::Restore))
+            }
+            State::Edited(_) => None,
+        }
+    }
+
+    /// `as_configured` is the configuration of the next start without the agent's values.
+    fn check_start(&self, as_configured: &VmConfig, found: &mut NextStart) {
+        let (file, vcpus) = (&self.file, SizeOption::Vcpus);
+        let mut next = file.config.next().clone();
+        let written = self.record.written.get(vcpus.name());
+        let newest = self.cpu.history.editions.last();
+        let is_ours = file.starts_scaled(vcpus)
+            || written.is_some_and(|entry| entry.to == next.vcpus.map(|it| it.to_string()))
+            || newest.is_some_and(|it| {
+                it.holder.is_some() && number(&it.written, vcpus) == next.vcpus.map(u64::from)
+            });
+        if is_ours && next.plugged_vcpus() > next.max_vcpus() {
+            next.vcpus = as_configured
+                .vcpus
+                .map(|vcpus| vcpus.min(as_configured.max_vcpus()));
+            found.repairs.push(Repair::Vcpus(next.vcpus));
+        }
+        next.with_pending = None;
+        // A fault that comes only from the admin's own values is not the agent's concern.
+        let has_part = self.is_prepared() || start_fault(as_configured).is_none();
+        let fault = start_rules::refusal(&next).filter(|_| has_part);
+        found.conflicts.extend(fault.map(Conflict::NoStart));
+    }
+
+    fn check_memory(&self, as_configured: &VmConfig, doubts_dimms: bool, found: &mut NextStart) {
+        let (config, is_agents) = (
+            self.file.config,
+            self.file.starts_scaled(SizeOption::Balloon),
+        );
+        let next = config.next();
+        let (pins, has) = (next.memory, next.memory_given());
+        // The repair of the edition comes first.
+        if has == pins
+            || matches!(
+                self.memory.state,
+                State::Incomplete(_) | State::TakenBack(_)
+            )
+        {
+            return;
+        }
+        let has_dimms = |config: &VmConfig| config.hotplug.contains(&Hotplug::Memory);
+        if has_dimms(next) && (doubts_dimms || !has_dimms(config)) {
+            if is_agents && as_configured.balloon.is_none_or(|size| size >= pins) {
+                found.repairs.push(Repair::Balloon(as_configured.balloon));
+            } else {
+                found.conflicts.push(Conflict::DimmsBelowBalloon);
+            }
+        } else if next.pinned_because().is_some()
+            && next.shares == Some(0)
+            && (is_agents || self.has_memory_ceiling())
+        {
+            found.conflicts.push(Conflict::Pinned { pins, has });
+        }
+    }
+
+    /// The conflict between the ceiling of `resource` and its holder.
+    fn conflict_of(&self, resource: Resource, as_configured: &VmConfig) -> Option<Conflict> {
+        let (file, edition) = (&self.file, self.state(resource).edition());
+        let holder = edition.holder?;
+        let (held, ceiling) = (
+            file.held_at(&edition.written),
+            file.ceiling(&edition.written),
+        );
+        let wanted = file.held_at(&edition.plain);
+        if held < wanted && !agree(&edition.plain, &edition.written, holder) {
+            let size = wanted.ceil() as u64;
+            return Some(Conflict::HeldBack {
+                option: holder,
+                size,
+            });
+        }
+        let needs_all = resource == Resource::Memory
+            && (as_configured.pinned_because().is_some()
+                || as_configured.hotplug.contains(&Hotplug::Memory));
+        if held < ceiling || ceiling <= wanted || needs_all {
+            return None;
+        }
+        match number(&edition.written, holder) {
+            None | Some(0) => Some(Conflict::Unheld(holder, edition.amount().ceil() as u64)),
+            Some(_)
+                if as_configured.auto_ballooning().can_lower() && resource == Resource::Memory =>
+            {
+                Some(Conflict::Unheld(SizeOption::Shares, 0))
+            }
+            Some(_) => None,
+        }
+    }
+
+    /// Whether `prepare` has given memory hotplug to a VM whose configured `balloon` is below its memory, as 0.2.0 did. Only
+    /// the running guest shows whether it survives that.
+    pub fn has_dimms_below_balloon(&self) -> bool {
+        let mut features = self.features();
+        let is_added = features.any(|(name, option)| {
+            name == "hotplug"
+                && !option
+                    .before
+                    .as_deref()
+                    .unwrap_or_default()
+                    .contains("memory")
+        });
+        let as_configured = self.file.config.next_as_configured(&self.file.configured);
+        is_added && as_configured.memory_given() < as_configured.memory
+    }
+}
