@@ -371,7 +371,7 @@ impl Agent {
         }
         let has_slot = |is_urgent| process.executor.slots.has_slot(is_urgent);
         if process.awaits_account || process.schedule.is_due(span(now), has_slot) {
-            self.tick(&mut process, world);
+            self.tick(&mut process, world, judge);
             let at_once = process.executor.advance(world);
             at_once
                 .iter()
@@ -406,7 +406,7 @@ impl Agent {
         }
     }
 
-    fn tick(&mut self, process: &mut Process, world: &mut World<'_>) {
+    fn tick(&mut self, process: &mut Process, world: &mut World<'_>, judge: &mut Judge) {
         let now = world.now;
         let changes = |vm| process.executor.running_changes(vm);
         process.observer.also_read = self.learned.possibly_reduced().collect();
@@ -434,6 +434,9 @@ impl Agent {
         process
             .schedule
             .begin_changes(&mut plan, &mut process.executor);
+        for change in &plan.changes {
+            judge.record_begin(world, change);
+        }
         process
             .schedule
             .record_tick(span(now), self.settings.check_interval);

@@ -22,7 +22,7 @@ mod scale_ups;
 
 use std::collections::BTreeMap;
 
-use vm_autoscale_model::{ChangeResult, Reason, Resource};
+use vm_autoscale_model::{Change, ChangeResult, Reason, Resource};
 
 use crate::day::{Command, Day, END, Event, OWN_USE, QEMU, Trouble, What};
 use crate::generate::RESERVE;
@@ -354,6 +354,11 @@ impl Judge {
             let what = format!("guest {}: {change}: {}", vm.guest.id, change.reason);
             self.fail(world, Kind::GrowsForStream, what);
         }
+    }
+
+    /// Stores a change also when it begins, because an agent that is killed reports no result.
+    pub(crate) fn record_begin(&mut self, world: &World<'_>, change: &Change) {
+        self.scale_ups.record(world.vm(change.vm.get()), change);
     }
 
     /// Judges a change of the agent.

@@ -52,7 +52,11 @@ impl ScaleUps {
                 Resource::Cpu => qemu.vcpus.into(),
                 Resource::Memory => qemu.target,
             });
-            if running.max(at_next_start(vm, resource)) <= configured(vm, resource) {
+            // Revert can still take a pending size back.
+            let is_pending = |name| vm.configured.active(name) != vm.configured.at_next_start(name);
+            if running.max(at_next_start(vm, resource)) <= configured(vm, resource)
+                && !["memory", "cores"].into_iter().any(is_pending)
+            {
                 targets.present = 0;
             }
         }

@@ -70,14 +70,23 @@ impl World<'_> {
             return;
         }
 
+        let has_record = (self.files.get(&format!("vm-autoscale/prepared/{id}.json"))).is_some();
         let vm = self.vm_mut(id);
+        // The values of a VM that has grown to its ceiling can be exactly those of the edit. No tool can see it then.
+        let after = ConfigLines::new(&vm.text);
+        let is_unseen = |option: &str| {
+            let row = Row::Memory.options();
+            guest.tag == Some(PREPARING)
+                && row.contains(&option)
+                && (row.iter()).all(|it| after.at_next_start(it) == before.at_next_start(it))
+        };
         if sent.iter().any(|(option, _)| *option == "balloon") {
             vm.balloon_set_at = Some(now);
         }
         if vm.qemu.is_none() {
             vm.apply_configured();
         }
-        for setting in &meant {
+        for setting in meant.iter().filter(|(option, _)| !is_unseen(option)) {
             if guest.tag == Some(PREPARING) && is_alone(setting.0, &sent) {
                 vm.configure_alone(setting, &before);
             } else {
@@ -104,7 +113,8 @@ impl World<'_> {
             vm.largest_edit = vm.largest_edit.max(vm.next_size());
         }
         let keeps_size = (vm.next_size(), vm.next_cores()) == (size, cores);
-        vm.record_take_back(now, ceiling, keeps_size);
+        // A copy that the agent has not seen yet gets its first preparation.
+        vm.record_take_back(now, ceiling, keeps_size && has_record);
         if guest.is_container() {
             vm.configured_size = vm.next_size();
         }
