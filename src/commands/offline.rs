@@ -15,9 +15,7 @@ use vm_autoscale_api::{
     ApiProblem, CommandResult, Paused, Prepared, ProblemCode, ReleaseRequested, Released, Reply,
     Resumed, Waiting,
 };
-use vm_autoscale_cluster::{
-    self as cluster, AgentReport, Mounted, SharedSettings, Sources, VmFacts,
-};
+use vm_autoscale_cluster::{self as cluster, AgentReport, Mounted, SharedSettings, VmFacts};
 use vm_autoscale_config::LoadError;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{NoAnswer, clock, pools};
@@ -263,7 +261,6 @@ pub(crate) async fn managed_or_changed(
     let list = VmList::read(layout).map_err(|e| e.to_string())?;
     let datacenter = Datacenter::read_for(layout, &settings.select).map_err(|e| e.to_string())?;
     let files = Mounted::new(layout.clone()).for_one_pass();
-    let sources = Sources::read(&files).map_err(|e| e.to_string())?;
     let reports = AgentReport::read_all(&files).map_err(|e| e.to_string())?;
     let mut reports = BTreeMap::from_iter(reports.into_iter().filter_map(|it| Some((it.0, it.1?))));
     let here = node(layout).map_err(|e| e.to_string())?;
@@ -286,9 +283,8 @@ pub(crate) async fn managed_or_changed(
         let config = VmConfig::parse(&text);
         // Unreadable shared data also mean that an agent has changed the VM.
         let was_changed = !matches!(VmFacts::find(&files, node, vm, &text), Ok(None));
-        let origin = sources.origin(vm, config.created, &config.configured_options());
         let has_only_notes = was_changed && matches!(VmFacts::read(&files, vm), Ok(None));
-        if has_only_notes || !was_changed && origin.is_some_and(|copied| copied.is_certain) {
+        if has_only_notes {
             copies.push((vm, kind, node.clone()));
         } else if was_changed
             || reduced.contains(&vm)

@@ -147,8 +147,11 @@ impl Records {
             );
         }
         for (vm, copied) in view.copies {
-            let what = detail::cloned(&copied.own, copied.from);
-            self.record_event(Some(guests.vm_ref(vm)), EventKind::BaselineStored { what });
+            tracing::warn!(
+                VMID = vm.get(),
+                "VM {vm} {}",
+                detail::likely_copy(&copied.own, copied.from)
+            );
         }
         for (vm, original) in view.deselected {
             self.record_event(Some(guests.vm_ref(vm)), EventKind::Deselected { original });

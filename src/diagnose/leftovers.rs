@@ -145,17 +145,17 @@ impl Guest<'_> {
                 facts.accept(text, clock::now());
                 let own = &facts.baseline.own;
                 match is_managed {
-                    true => notes.extend(
-                        copy(sources, vm, config, own).map(|copy| copy.possible_copy_note(runs)),
-                    ),
+                    true => {
+                        notes.extend(copy(sources, vm, config, own).map(|copy| copy.finding(runs)))
+                    }
                     // The next power cycle applies pending values, so the comparison includes them.
                     false => attention.extend(abandoned_warning(vm, runs, config.next(), own)),
                 }
             }
             // The configured options are unknown, but the VM can be a clone with sizes that an agent set.
             Ok(None) => match copy(sources, vm, config, &config.configured_options()) {
-                Some(copy) if copy.is_certain && !is_managed => attention.push(copy.warning(runs)),
-                copy => notes.extend(copy.map(|copy| copy.possible_copy_note(runs))),
+                Some(copy) if copy.is_likely => attention.push(copy.finding(runs)),
+                copy => notes.extend(copy.map(|copy| copy.finding(runs))),
             },
             // The agent reports this fault of a managed VM.
             Err(_) if is_managed => {}
@@ -222,7 +222,7 @@ fn abandoned_warning(
 struct ClonedGuest {
     vm: VmId,
     from: VmId,
-    is_certain: bool,
+    is_likely: bool,
     /// The command that restores the configured options.
     line: String,
 }
@@ -237,33 +237,28 @@ fn copy(
     let CloneOrigin {
         from,
         own,
-        is_certain,
+        is_likely,
     } = sources.origin(vm, config.created, own)?;
     Some(ClonedGuest {
         vm,
         from,
-        is_certain,
+        is_likely,
         line: restore_command(vm, config, &own)?,
     })
 }
 
 impl ClonedGuest {
-    fn warning(&self, runs: bool) -> Finding {
+    fn finding(self, runs: bool) -> Finding {
         let Self { vm, from, line, .. } = self;
-        let remedy = remedy(*vm, runs, line);
-        let text =
-            format!("is a copy of VM {from} and has the sizes that an agent set there: {remedy}");
-        Finding::new(Subject::Guests([*vm, *from].into()), text)
-    }
-
-    fn possible_copy_note(self, runs: bool) -> Finding {
-        let Self { vm, from, line, .. } = self;
-        let when = match runs {
-            true => " after a shutdown",
-            false => "",
+        let when = if runs { " after a shutdown" } else { "" };
+        // A warning follows the name of its VM.
+        let subject = if self.is_likely {
+            String::new()
+        } else {
+            format!("VM {vm} ")
         };
         let text = format!(
-            "VM {vm} may be a copy of VM {from} with sizes that an agent set there; if so, this command restores \
+            "{subject}may be a copy of VM {from} with sizes that an agent set there; if so, this command restores \
              the configured size{when}: `{line}`"
         );
         Finding::new(Subject::Guests([vm, from].into()), text)

@@ -238,7 +238,7 @@ impl Executor {
             let text =
                 pmxcfs::read_vm_config(&layout, &node, vm).map_err(OutcomeCause::from_error)?;
             let text = text.unwrap_or_default();
-            let facts = VmFacts::find_or_trace(&files, &node, vm, &text);
+            let facts = VmFacts::find_and_keep(&files, &node, vm, &text);
             let facts = facts.map_err(OutcomeCause::from_error)?;
             Ok(facts.map(|mut facts| {
                 facts.accept(&text, clock::now());

@@ -1,14 +1,12 @@
-//! Recognises copies of managed VMs that lack the notes of their source: clones of a snapshot, and clones made with
-//! `qm clone --description`.
+//! Compares a VM with those that agents have changed: to confirm the line in the notes of a copy, and to warn about a VM that looks
+//! like a copy without notes, such as the clone of a snapshot.
 //!
-//! Such a clone has the sizes that the agent gave to its source. Proxmox VE copies the creation time (`meta`) to a
-//! clone, and gives it a new `uuid` (API2/Qemu.pm: clone_vm). Several VMs can have the same creation time, for example
-//! the clones of one template, so it does not prove the origin alone.
+//! Proxmox VE copies the creation time (`meta`) to a clone, and gives it a new `uuid` (API2/Qemu.pm: clone_vm). All clones of one
+//! template have the same creation time, so a likeness proves nothing, and changes no VM.
 
 use std::cell::OnceCell;
 
-use vm_autoscale_host::clock;
-use vm_autoscale_model::{ConfiguredOptions, Moment, NodeName, Resource, SizeOption, VmId};
+use vm_autoscale_model::{ConfiguredOptions, NodeName, Resource, SizeOption, VmId};
 use vm_autoscale_pve::{VmConfig, read_notes};
 
 use super::authorization::{Denied, unlocked_config_with_text};
@@ -40,9 +38,9 @@ pub struct CloneOrigin {
     pub from: VmId,
     /// Its configured options.
     pub own: ConfiguredOptions,
-    /// Whether the origin is certain: the VM has exactly the sizes that its source has now or had at a snapshot. Among
+    /// Whether the origin is likely: the VM has exactly the sizes that its source has now or had at a snapshot. Among
     /// them are a balloon size and `shares: 0`, which the admin did not set in the source.
-    pub is_certain: bool,
+    pub is_likely: bool,
 }
 
 impl Sources {
@@ -97,7 +95,7 @@ impl Sources {
         };
         let mut found = self.0.iter().filter(related).filter_map(|s| s.copied(is));
         // Guests from one template are all related, and only the true source may have the exact sizes.
-        let best = found.clone().min_by_key(|origin| !origin.is_certain)?;
+        let best = found.clone().min_by_key(|origin| !origin.is_likely)?;
         found.all(|other| other.own == best.own).then_some(best)
     }
 
@@ -135,22 +133,6 @@ impl Sources {
                     .all(is_explained)
         })
     }
-
-    /// The data of `vm`, which has no shared data, if it is certainly a copy.
-    fn facts_of_copy(
-        &self,
-        node: &NodeName,
-        vm: VmId,
-        config: &VmConfig,
-        now: Moment,
-    ) -> Option<(VmFacts, CloneOrigin)> {
-        let is = config.configured_options();
-        let origin = self.origin(vm, config.created, &is);
-        let copied = origin.filter(|copied| copied.is_certain)?;
-        let mut facts = VmFacts::new(node.clone(), config, "", now);
-        facts.baseline = Baseline::from_configured_options(copied.own, &is);
-        Some((facts, copied))
-    }
 }
 
 impl Source {
@@ -168,38 +150,28 @@ impl Source {
         (is_exact || by_balloon).then_some(CloneOrigin {
             from: self.vm,
             own,
-            is_certain: is_exact && by_balloon,
+            is_likely: is_exact && by_balloon,
         })
     }
 }
 
 impl VmFacts {
-    /// Like [`VmFacts::find`], also for a copy without notes whose origin is certain. Stores the data of such a copy,
-    /// because its sizes no longer prove the origin when a part of them is restored. The caller must hold the lock of
+    /// Like [`VmFacts::find`], and stores the data of a copy whose notes only its source confirms. The caller must hold the lock of
     /// the shared data.
     ///
     /// # Errors
     /// The file exists but cannot be read or parsed, or the data cannot be written.
-    pub fn find_or_trace(
+    pub fn find_and_keep(
         files: &impl SharedFiles,
         node: &NodeName,
         vm: VmId,
         text: &str,
     ) -> Result<Option<Self>, FactsError> {
-        let config = VmConfig::parse(text);
         let found = Self::find(files, node, vm, text)?;
         if let Some(facts) = &found {
             facts.store_if_confirmed(files, vm, text)?;
         }
-        if found.is_some() || config.created.is_none() {
-            return Ok(found);
-        }
-        let traced = Sources::read(files)?.facts_of_copy(node, vm, &config, clock::now());
-        let Some((facts, _)) = traced else {
-            return Ok(None);
-        };
-        facts.write(files, vm)?;
-        Ok(Some(facts))
+        Ok(found)
     }
 
     /// Stores the data of a copy whose notes only its source confirms, because the source can be released first. Returns
@@ -221,15 +193,14 @@ impl VmFacts {
 }
 
 impl OwnedVm {
-    /// Finds the configured options if the VM is a copy: in its notes, or else from its source. Without notes, they are
-    /// stored if the origin is certain. This is tried once, when the agent first sees the VM: later, the source has other sizes.
+    /// Finds the configured options in the notes of a copy, or reports the likely source of a VM without them. This is tried once, when
+    /// the agent first sees the VM: later, the source has other sizes.
     pub(super) fn recognise_copy(
         &mut self,
         files: &impl SharedFiles,
         (node, vm): (&NodeName, VmId),
         is: &ConfiguredOptions,
         sources: &OnceCell<Sources>,
-        now: Moment,
         view: &mut View,
     ) -> Result<(), Denied> {
         let is_new = self.facts.is_none() && !self.edits.has_begun();
@@ -250,7 +221,7 @@ impl OwnedVm {
             return Ok(());
         }
 
-        // Only a VM with a creation time, a balloon size and `shares: 0` can be identified as a copy with certainty.
+        // Only a VM with a creation time, a balloon size and `shares: 0` is a likely copy.
         if config.created.is_none() || is.shares != Some(0) || is.balloon.is_none() {
             return Ok(());
         }
@@ -263,11 +234,8 @@ impl OwnedVm {
                 sources.get_or_init(|| read)
             }
         };
-        if let Some((facts, copied)) = sources.facts_of_copy(node, vm, &config, now) {
-            facts.write(files, vm)?;
-            self.facts = Some(facts);
-            view.copies.push((vm, copied));
-        }
+        let origin = sources.origin(vm, config.created, &config.configured_options());
+        (view.copies).extend(origin.filter(|it| it.is_likely).map(|it| (vm, it)));
         Ok(())
     }
 }
@@ -280,7 +248,7 @@ mod tests {
     use super::*;
     use crate::{AgentReport, Member, Mounted, Round};
     use vm_autoscale_host::paths::Layout;
-    use vm_autoscale_model::VmPresence;
+    use vm_autoscale_model::{Moment, VmPresence};
 
     /// The recorded configurations of copies. The agent had given 6 vCPUs and 5 GiB to their source.
     macro_rules! recorded {
@@ -335,23 +303,21 @@ mod tests {
     }
 
     #[test]
-    fn a_sibling_of_the_source_does_not_make_a_clone_uncertain() {
+    fn a_sibling_of_the_source_does_not_make_a_clone_unlikely() {
         let (source, clone) = (recorded!("source"), recorded!("clone-with-description"));
         let mut all = sources(&source.replace("balloon: 5120", "balloon: 3072"));
-        assert!(!origin_among(&all, clone).unwrap().is_certain);
+        assert!(!origin_among(&all, clone).unwrap().is_likely);
         all.0.extend(sources(source).0);
-        assert!(origin_among(&all, clone).unwrap().is_certain);
+        assert!(origin_among(&all, clone).unwrap().is_likely);
     }
 
     #[test]
     fn a_clone_without_notes_is_recognised_by_the_sizes_of_its_source() {
         let owned = |copied: Option<CloneOrigin>| {
-            let CloneOrigin {
-                own, is_certain, ..
-            } = copied.unwrap();
+            let CloneOrigin { own, is_likely, .. } = copied.unwrap();
             assert_eq!((own.vcpus, own.shares), (Some(2), None));
             assert_eq!(own.balloon.map(|size| size.0), Some(1024));
-            is_certain
+            is_likely
         };
         let clone = recorded!("clone-with-description");
         assert!(owned(origin(recorded!("source"), clone)));

@@ -223,7 +223,7 @@ impl Member {
             } else if let (true, Some(own), Some(is)) =
                 (quorate, self.own.get_mut(vm), &seen.settings)
                 && let Err(why) = own
-                    .recognise_copy(files, (&node, *vm), is, &sources, clock.now, view)
+                    .recognise_copy(files, (&node, *vm), is, &sources, view)
                     .and_then(|()| own.compare(files, (&node, *vm), is, clock, view))
             {
                 let why = HandOverGap::Text(why.to_string());

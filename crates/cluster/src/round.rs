@@ -80,7 +80,7 @@ pub struct View {
     pub ha: HaStatus,
     /// VMs that have come to this node.
     pub arrivals: Vec<Arrival>,
-    /// Copies of managed VMs without the notes of their source, with their origin.
+    /// VMs without a line in their notes that look like copies, with their likely origin.
     pub copies: Vec<(VmId, CloneOrigin)>,
     /// VMs with the number of an earlier VM, whose data were removed.
     pub replaced: Vec<VmId>,

@@ -175,11 +175,8 @@ impl Node {
             assert!(!is_preview || plan.steps.is_empty());
             commits = commits.or(plan.commits);
             for step in plan.steps {
-                match step {
-                    Step::Edit(edit) => {
-                        drop(edit.apply(&self.files, &guest, &guest, true).unwrap())
-                    }
-                    _ => {}
+                if let Step::Edit(edit) = step {
+                    edit.apply(&self.files, &guest, &guest, true).unwrap();
                 }
             }
             if plan.is_last {
@@ -404,6 +401,23 @@ fn prepare_writes_what_its_preview_shows() {
             Some(setting.value.as_str())
         );
     }
+}
+
+#[test]
+fn prepare_sets_nothing_if_an_admin_changes_the_cores_meanwhile() {
+    let node = Node::with(PLAIN).free(0.0);
+    let (planned, mut command) = (node.guest(), prepare_for_12_gib());
+    node.plan(&mut command).unwrap();
+    let Step::Edit(edit) = node.plan(&mut command).unwrap().steps.remove(0) else {
+        panic!("the plan edits the file first")
+    };
+    node.set("cores", "4");
+    let edited = node.guest();
+    let refusal = edit
+        .apply(&node.files, &planned, &edited, true)
+        .unwrap_err();
+    assert!(refusal.to_string().contains("run the command again"));
+    assert_eq!((node.guest().text, node.record()), (edited.text, None));
 }
 
 #[test]

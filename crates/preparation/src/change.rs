@@ -22,6 +22,8 @@ use vm_autoscale_pve::{VmConfig, start_rules};
 pub(crate) enum Timing {
     /// The VM gets a larger size at once, as far as its QEMU can have that.
     Raise,
+    /// The same for an edition that the VM has had since a rollback. Each value of the agent stays in the file.
+    Adopt,
     /// The VM keeps its size. A value of the agent stays in the file if it lies on the way to the new one.
     Stay,
     /// The VM keeps its size, and all new values wait for its power cycle.
@@ -160,8 +162,9 @@ impl Preparation<'_> {
         let may_keep = matches!(timing, Timing::Raise | Timing::Stay);
         let (mut at_start, mut running) = (edition.written.clone(), before.clone());
         for option in options(resource) {
-            if (may_keep || agree(&before, &edition.written, option))
-                && keeps_agents_value(file, option, &edition.written, &at_start)
+            if timing == Timing::Adopt && file.starts_scaled(option)
+                || (may_keep || agree(&before, &edition.written, option))
+                    && keeps_agents_value(file, option, &edition.written, &at_start)
             {
                 at_start = overlay(&at_start, &active, &[option]);
                 running = overlay(&running, &edition.written, &[option]);
@@ -173,7 +176,8 @@ impl Preparation<'_> {
             .skip(1)
             .find(|it| it.holder.is_some() && agree(&it.written, &before, top(&before)));
         let earlier = earlier.filter(|_| timing == Timing::Restore);
-        let may_raise = timing == Timing::Raise || timing == Timing::Restore && earlier.is_none();
+        let may_raise = matches!(timing, Timing::Raise | Timing::Adopt)
+            || timing == Timing::Restore && earlier.is_none();
         let mut live = Vec::new();
         if file.is_vm() {
             if resource == Resource::Memory {
@@ -335,7 +339,7 @@ impl Preparation<'_> {
             history.generation.clone_from(&config.generation);
             for option in options(resource) {
                 // The baseline describes the running guest. A pending value enters it with the power cycle or with `qm set`.
-                let is_live = change.live.iter().any(|it| it.option == option.name());
+                let is_live = runs && change.live.iter().any(|it| it.option == option.name());
                 let edition = if is_pending(option) {
                     &target.running
                 } else {
@@ -429,8 +433,10 @@ impl Preparation<'_> {
         let from = active(config, lines);
         let last = self.record.written.get(option.name());
         let mut earlier = Vec::from_iter(last.and_then(|it| it.earlier.last().cloned()));
+        earlier.extend(last.map(|it| it.from.clone()));
         earlier.push(active(self.file.config, self.file.lines));
         earlier.retain(|value| *value != from);
+        earlier.dedup();
         Written {
             from,
             to: lines.at_next_start(option.name()).map(str::to_owned),

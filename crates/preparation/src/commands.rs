@@ -95,7 +95,7 @@ impl Preparation<'_> {
             before: file.options(&edit.base.plain),
             ceiling: (edit.kind == EditKind::Ceiling && edit.base.has_ceiling(file))
                 .then(|| file.ceiling(&edit.as_is.written)),
-            edit: edit.clone(),
+            edit: Edit::clone(edit),
         })
     }
 

@@ -87,6 +87,11 @@ impl<'a> Preparation<'a> {
         }
     }
 
+    /// The history of `resource` before the file was compared with it.
+    fn stored_history(&self, resource: Resource) -> Option<&History> {
+        self.record.histories.as_ref()?.get(&resource)
+    }
+
     fn state(&self, resource: Resource) -> &State {
         &self.classified(resource).state
     }

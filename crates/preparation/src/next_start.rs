@@ -7,7 +7,7 @@ use std::fmt;
 
 use crate::Preparation;
 use crate::change::{Change, Timing, start_fault};
-use crate::file::{agree, number, top};
+use crate::file::{agree, are_same, number, top};
 use crate::record::Edition;
 use crate::state::{Origin, Source, State};
 use vm_autoscale_model::{Mib, Resource, SizeOption, VmId};
@@ -202,11 +202,16 @@ impl Preparation<'_> {
                 (has.most_memory() < wanted.most_memory()).then_some(Repair::Squeezed)
             }
         };
+        let was_pending = self
+            .stored_history(resource)
+            .is_some_and(|it| it.is_pending)
+            && !classified.history.is_pending;
         match &classified.state {
             State::TakenBack(plain) => Some((Repair::TakenBack(resource), plain, Timing::Restore)),
-            State::Incomplete(edition)
-                if classified.origin == Origin::Restored || self.source == Source::Intent =>
-            {
+            State::Incomplete(edition) if classified.origin == Origin::Restored => {
+                Some((Repair::Outdated, edition, Timing::Adopt))
+            }
+            State::Incomplete(edition) if self.source == Source::Intent => {
                 Some((Repair::Outdated, edition, Timing::Raise))
             }
             State::Incomplete(edition) => {
@@ -216,6 +221,12 @@ impl Preparation<'_> {
                     edition,
                     Timing::Restore,
                 ))
+            }
+            // The baseline follows a power cycle, and forgets the agent's values for the earlier size.
+            State::Plain(edition) | State::Prepared(edition)
+                if was_pending && are_same(&now, &running) =>
+            {
+                Some((Repair::Outdated, edition, Timing::Stay))
             }
             // The running VM has its ceiling until the power cycle.
             State::Plain(edition) | State::Prepared(edition) => {

@@ -2,7 +2,7 @@
 
 use crate::Preparation;
 use crate::file::{Values, agree, are_same, number};
-use crate::record::Edition;
+use crate::record::{Edition, History};
 use vm_autoscale_model::{Amount, BeforePrepare, ConfiguredOptions, Mib, Resource, SizeOption};
 
 impl Preparation<'_> {
@@ -10,11 +10,7 @@ impl Preparation<'_> {
     pub(crate) fn recent(&self, resource: Resource) -> impl Iterator<Item = &Edition> {
         let (state, history) = (self.state(resource), &self.classified(resource).history);
         let newest = history.editions.last().into_iter();
-        let was_pending = self
-            .record
-            .histories
-            .as_ref()
-            .and_then(|all| all.get(&resource)?.running());
+        let was_pending = self.stored_history(resource).and_then(History::running);
         [state.edition()]
             .into_iter()
             .chain(newest)

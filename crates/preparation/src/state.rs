@@ -30,7 +30,7 @@ pub(crate) enum State {
     /// Another tool has put the size of this plain edition back, and has left a value of the preparation.
     TakenBack(Edition),
     /// An admin has set another size in a prepared VM.
-    Edited(Edit),
+    Edited(Box<Edit>),
 }
 
 /// An edit of a prepared VM.
@@ -153,9 +153,13 @@ impl<'a> Evidence<'a> {
         let mut history = self.history.clone();
         if !history.editions.is_empty() {
             let base = base.unwrap_or_else(|| state.edition().clone());
+            let running = file.running(self.resource);
+            // A value can also be missing because a command of the agent has replaced it while it was pending.
+            let has_new_ceiling = |earlier: &Edition| !agree(&running, &earlier.written, top(&now));
             let has_started = !options(self.resource).iter().any(|it| file.is_pending(*it))
-                && !matches!(state, State::Incomplete(_))
-                || are_same(&file.running(self.resource), &base.written);
+                && (!matches!(state, State::Incomplete(_))
+                    || history.running().is_some_and(has_new_ceiling))
+                || are_same(&running, &base.written);
             history.is_pending &= origin == Origin::Newest && !has_started;
             history.generation.clone_from(&file.config.generation);
             history.push(base);
@@ -245,7 +249,14 @@ impl<'a> Evidence<'a> {
             .or_else(|| exact(&active))
             .or_else(|| exact(then))
             .or_else(|| self.noted.iter().find(has_ceiling).filter(|_| from_backup))
-            .or_else(|| editions().find(has_ceiling))
+            .or_else(|| {
+                editions()
+                    .filter(has_ceiling)
+                    .min_by_key(|it| it.is_interim)
+            })
+            .or_else(|| {
+                editions().find(|it| !it.is_prepared() && agree(then, &it.written, top(then)))
+            })
             .or_else(|| recent.find(has_holder))
             .or(self.noted.first().filter(|_| from_backup))
     }
@@ -286,6 +297,10 @@ impl<'a> Evidence<'a> {
         let is_as_written = self.written(option).is_some_and(|written| {
             parse(option, written.to.as_deref()) == number(&at_start, option)
         });
+        // Between a rollback and its repair, the agent can give the VM the size that it had before.
+        let stale = self.history.editions.last().filter(|newest| {
+            self.source != Source::Notes && agree(&newest.written, &at_start, option)
+        });
         match origin {
             Origin::Newest => {
                 // A repair lowers `vcpus` to fewer `cores`.
@@ -299,12 +314,20 @@ impl<'a> Evidence<'a> {
             }
             Origin::Reverted => true,
             // The baseline is newer than a snapshot or a backup, which can have any size that the agent has set.
+            Origin::Restored if !base.is_prepared() => {
+                let is_scaled = |option| file.starts_scaled(option) && self.source != Source::Notes;
+                option != top(now)
+                    && (is_scaled(option)
+                        || stale.is_some_and(|newest| newest.holder == Some(option))
+                        || option == SizeOption::Shares && is_scaled(SizeOption::Balloon))
+            }
             Origin::Restored => {
                 let is_from = |then: Values| agree(&then, &at_start, option);
                 base.holder == Some(option)
                     && is_held(&at_start, option)
                     && !file.is_pending(option)
                     && (file.is_scaled(option) && self.source != Source::Notes
+                        || stale.is_some()
                         || file.in_parent(resource).is_some_and(is_from)
                         || agree(&file.noted(resource), &base.written, option))
             }
@@ -320,7 +343,15 @@ impl<'a> Evidence<'a> {
             edits.clear();
         }
         let has_other_sockets = self.resource == Resource::Cpu && base.sockets != file.sockets();
-        let plain = file.fitted(overlay(&base.plain, now, &edits));
+        let mut plain = file.fitted(overlay(&base.plain, now, &edits));
+        // Proxmox VE accepts a `memory` below our `balloon` only with a new `balloon`. That is not meant as a minimum.
+        if base.holder == Some(SizeOption::Balloon)
+            && number(&base.plain, SizeOption::Balloon).is_none()
+            && edits.contains(&SizeOption::Memory)
+            && number(now, SizeOption::Balloon) == number(now, SizeOption::Memory)
+        {
+            plain.insert(SizeOption::Balloon, None);
+        }
         let written = file.fitted(overlay(&base.written, now, &edits));
 
         if edits.is_empty() && !has_other_sockets {
@@ -369,15 +400,6 @@ impl<'a> Evidence<'a> {
         let as_size = match held {
             _ if is_deleted => overlay(&plain, now, &[top(now)]),
             Some(held) if kind == EditKind::Holder && base.has_ceiling(file) => {
-                if Some(held) == base.size {
-                    return State::of(
-                        Edition {
-                            written,
-                            ..base.clone()
-                        },
-                        now,
-                    );
-                }
                 // A tool has set the values that the VM once had, whose ceiling happens to be the present one.
                 let has_values = |it: &&Edition| {
                     [top(now), holder]
@@ -386,6 +408,15 @@ impl<'a> Evidence<'a> {
                 };
                 if let Some(earlier) = self.history.editions.iter().rfind(has_values) {
                     return State::taken_back(base.unprepared(file, earlier.plain.clone()), now);
+                }
+                if Some(held) == base.size {
+                    return State::of(
+                        Edition {
+                            written,
+                            ..base.clone()
+                        },
+                        now,
+                    );
                 }
                 // A tool has repeated the minimum that the VM had before its preparation.
                 if agree(now, &base.plain, holder) {
@@ -410,12 +441,12 @@ impl<'a> Evidence<'a> {
         if as_size.size == base.size || are_same(now, &as_size.written) && !base.has_ceiling(file) {
             return State::taken_back(as_size, now);
         }
-        State::Edited(Edit {
+        State::Edited(Box::new(Edit {
             base: base.clone(),
             as_size,
             as_is,
             kind,
-        })
+        }))
     }
 }
 

@@ -219,7 +219,7 @@ fn sizes(config: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn clones_without_notes_are_named_by_doctor_and_get_the_settings_of_their_source_back() {
+fn doctor_names_a_clone_without_notes_and_its_command_but_no_release_changes_it() {
     let (node, before) = Scaled::new().without_agent(&[]);
     let own = sizes(&before.into_iter().collect::<Vec<_>>().join("\n"));
     for (vm, tags) in [(200, "autoscale"), (300, "web"), (400, "web")] {
@@ -230,23 +230,27 @@ fn clones_without_notes_are_named_by_doctor_and_get_the_settings_of_their_source
         node.read("etc/pve/.vmlist").contains("\"400\"")
     });
     let doctor = node.agent(["doctor"]).stdout;
-    let text = "is a copy of VM 101 and has the sizes that an agent set there: `vm-autoscale release 300` or `";
-    let line = doctor
-        .split_once(text)
-        .and_then(|(_, rest)| rest.split_once('`'));
-    let (line, _) = line.unwrap_or_else(|| panic!("{doctor}"));
+    assert_eq!(
+        doctor.matches("may be a copy of VM 101").count(),
+        3,
+        "{doctor}"
+    );
+    let line = doctor.split('`').find(|it| it.starts_with("qm set 300"));
+    let line = line.unwrap_or_else(|| panic!("{doctor}"));
     // The exact line restores a copy.
     node.qm(line.split(' ').skip(1)).succeeded();
     assert_eq!(sizes(&node.conf(300)), own, "{line}");
+    let scaled = sizes(&node.conf(400));
+    let run = node.agent(["release", "--all", "--offline"]);
+    assert!(matches!(run.code, Some(0 | 3)), "{run:?}");
+    assert_ne!(scaled, own);
     for vm in [200, 400] {
-        let run = node.agent(["release".to_owned(), vm.to_string(), "--offline".to_owned()]);
-        assert!(matches!(run.code, Some(0 | 3)), "{run:?}");
-        assert_eq!(sizes(&node.conf(vm)), own, "{run:?}");
+        assert_eq!(sizes(&node.conf(vm)), scaled, "{run:?}");
     }
 }
 
 #[test]
-fn an_agent_that_finds_a_clone_without_notes_takes_the_settings_of_its_source_as_configured() {
+fn an_agent_that_finds_a_clone_without_notes_only_warns() {
     let scaled = Scaled::beside(Some(Vm::new(102).tags("web")));
     let (node, _) = scaled.without_agent(&[]);
     node.control(&Command::Stop { vm: 102 });
@@ -256,16 +260,13 @@ fn an_agent_that_finds_a_clone_without_notes_takes_the_settings_of_its_source_as
     // The source keeps its sizes.
     node.write_config("profiles: {default: {mode: observe}}\n");
     let daemon = node.daemon();
-    let text = "copied from VM 101, the source of this clone";
-    eventually("the log names the origin", || daemon.log().contains(text));
-    let facts: Value =
-        serde_json::from_str(&node.read("etc/pve/vm-autoscale/vms/102.json")).unwrap();
-    let baseline = &facts["baseline"];
-    assert_eq!(
-        (&baseline["vcpus"], &baseline["balloon"]),
-        (&2.into(), &1024.into())
+    daemon.says("WARN VM 102 has the sizes that an agent set in VM 101");
+    assert!(
+        daemon
+            .log()
+            .contains("if it is a copy of that VM, set vcpus 2")
     );
-    assert!(baseline["shares"].is_null(), "{baseline}");
+    assert!(!node.path("etc/pve/vm-autoscale/vms/102.json").exists());
 }
 
 #[test]

@@ -199,7 +199,10 @@ fn a_guest_that_wins_the_race_for_the_vmid_stays() {
 #[test]
 fn an_agent_that_selects_all_guests_does_not_manage_the_vm() {
     let (node, _console) = with_kernel(Node::with([Vm::new(101).tags("")]));
-    node.write_config("select: {vms: [100-999999]}\nprofiles: {default: {cpu: {max: 4}}}\n");
+    // With a maximum below the size of a VM, the tag `no-autoscale` does not count.
+    node.write_config(
+        "select: {vms: [100-999999]}\nprofiles: {default: {memory: {max: 256MiB}}}\n",
+    );
     let daemon = node.daemon();
     let manages = |state: &serde_json::Value, vm: u32| {
         state["vms"]

@@ -191,6 +191,28 @@ fn a_slow_shrink_is_stopped_when_the_need_passes_its_target() {
 }
 
 #[test]
+fn an_edit_below_the_need_is_undone_at_once_if_our_shares_have_applied_it() {
+    // The agent can see the file or the falling balloon first.
+    for (need, has_set_shares, (in_file, actual), keeps) in [
+        (3000, true, (2048, 4096), Some(Mib(4096))),
+        (3000, true, (4096, 3100), Some(Mib(4096))),
+        (1000, true, (2048, 3100), None),
+        (3000, false, (2048, 3100), None),
+    ] {
+        let mut harness = reclaimed(need);
+        let configured = &mut harness.vm(101).configured_options;
+        (configured.balloon, configured.shares) = (Some(Mib(4096)), Some(0));
+        configured.before_prepare.has_set_shares = has_set_shares;
+        harness.tick();
+        wait(&mut harness, 1);
+        harness.vm(101).memory.balloon.configured = Some(Mib(in_file));
+        harness.vm(101).memory.balloon.actual = known(&harness, actual);
+        let raised = harness.tick().reclaimed.outdated_shrinks;
+        assert_eq!(raised.first().map(|it| it.size), keeps, "{need} {in_file}");
+    }
+}
+
+#[test]
 fn the_file_gets_a_lasting_size_when_nothing_blocks_it() {
     let unrecorded = |harness: &mut Harness| {
         harness

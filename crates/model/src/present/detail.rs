@@ -69,7 +69,9 @@ pub fn layered_files(own: &str, shared: &str) -> String {
     format!("{own} over /etc/pve/{shared}")
 }
 
-/// The configured options `own` of a clone, which the agent took from the VM `from`.
-pub fn cloned(own: &ConfiguredOptions, from: VmId) -> String {
-    format!("{own}, copied from VM {from}, the source of this clone")
+/// The warning about a VM that looks like a copy of the VM `from`, which has the configured options `own`. It continues the name.
+pub fn likely_copy(own: &ConfiguredOptions, from: VmId) -> String {
+    format!(
+        "has the sizes that an agent set in VM {from}, and they count as its configured ones; if it is a copy of that VM, set {own}"
+    )
 }

@@ -83,7 +83,7 @@ fn the_present_size_is_an_undo_and_the_maximum_is_a_ceiling() {
     node.edit("balloon=4096 memory=4096");
     assert_eq!(
         (node.values(), node.memory_gap()),
-        ([2, 4, 4096, 4096], Some(Gap::PreparationReverted))
+        ([2, 4, 0, 4096], Some(Gap::PreparationReverted))
     );
 
     let node = Node::preparing(ORIGINAL, 6);

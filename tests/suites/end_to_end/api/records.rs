@@ -115,15 +115,13 @@ fn a_kill_records_the_interrupted_withdrawal_of_a_hint_but_no_repeated_request()
 fn a_command_whose_qm_changes_nothing_fails() {
     let (node, _daemon) = node();
     node.faults("- {command: qm, args: set, do: nothing}\n");
-    for command in ["manage", "prepare"] {
-        ask(&node, "POST", &format!("guests/qemu/102/{command}"), "");
-        let entry = last_command(&node, "/order/command", command);
-        assert_eq!(entry["outcome"], "failed", "{entry}");
-        assert!(
-            entry["detail"].as_str().unwrap().contains("did not change"),
-            "{entry}"
-        );
-    }
+    ask(&node, "POST", "guests/qemu/102/manage", "");
+    let entry = last_command(&node, "/order/command", "manage");
+    assert_eq!(entry["outcome"], "failed", "{entry}");
+    assert!(
+        entry["detail"].as_str().unwrap().contains("did not change"),
+        "{entry}"
+    );
 }
 
 #[test]

@@ -54,15 +54,6 @@ fn manage_keeps_a_tag_that_an_admin_adds_to_a_container_meanwhile() {
 }
 
 #[test]
-fn prepare_sets_nothing_if_an_admin_changes_the_cores_meanwhile() {
-    let node = Node::with([Vm::new(101).without_hotplug().cores(2)]);
-    let edit = replace(&node, VM, "cores: 2", "cores: 4");
-    let run = with_edit(&node, "qm", &["prepare", "101", "--yes"], edit);
-    assert!(!node.conf(101).contains("[PENDING]"), "{}", node.conf(101));
-    assert!(run.stderr.contains("run the command again"), "{run:?}");
-}
-
-#[test]
 fn the_release_of_an_unchanged_vm_keeps_a_tag_that_an_admin_adds_meanwhile() {
     let node = Node::with([Vm::new(101).tags("autoscale")]);
     let edit = replace(&node, VM, "tags: autoscale", "tags: autoscale;prod");

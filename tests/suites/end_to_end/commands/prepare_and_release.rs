@@ -169,11 +169,15 @@ fn a_prepare_that_fails_leaves_the_configured_options_for_the_release() {
     node.write_config(&format!(
         "{QUICK}{GIVES_BACK}    cpu: {{max: 8, method: vcpus}}\n"
     ));
-    node.faults("- {command: qm, args: --cores, do: fail, text: no space, code: 255}\n");
     let daemon = node.daemon();
     eventually("the VM shrinks", || daemon.log().contains("vCPUs 4 →"));
+    let lock = node.lock_config(101);
     let failed = node.agent(["prepare", "101", "--yes"]);
-    assert!(failed.stderr.contains("no space"), "{failed:?}");
+    assert!(
+        failed.code == Some(1) && failed.stderr.contains("lock"),
+        "{failed:?}"
+    );
+    drop(lock);
     node.agent(["release", "101"]).succeeded();
     assert!(!node.conf(101).contains("vcpus:"), "{}", node.conf(101));
 }

@@ -259,16 +259,15 @@ fn a_percentage_refers_to_the_same_size_after_a_clone_or_a_rollback() {
     let meta = "creation-qemu=10.2.2,ctime=1795499580";
     let sibling = plain(103).cores(4).memory(6144).set("meta", meta);
     let node = prepared([plain(101).set("meta", meta)]);
-    // A snapshot of the grown VM. Neither a clone of it nor a rollback brings the line in the notes.
-    let grown = node
-        .conf(101)
-        .replace("vcpus: 2", "vcpus: 4")
-        .replace("balloon: 4096", "balloon: 5632");
+    qm(&node, "clone 101 102");
+    // A snapshot of the grown VM, which has no notes.
     qm(&node, "stop 101");
+    qm(&node, "set 101 --vcpus 4 --balloon 5632");
+    qm(&node, "snapshot 101 grown");
+    qm(&node, "set 101 --vcpus 2 --balloon 4151");
     run(&node, "prepare 101 --undo");
     let undone = sorted(node.conf(101));
-    node.write(FILE, &grown);
-    node.write(&FILE.replace("101", "102"), &grown);
+    qm(&node, "rollback 101 grown");
     node.write(&FILE.replace("101", "103"), &sibling.config());
     eventually("the node lists the VMs", || {
         node.read("etc/pve/.vmlist").contains("\"103\"")

@@ -328,7 +328,10 @@ fn each_vm_of_a_selection_gets_only_what_its_limits_need_and_what_is_safe() {
     let before = configs();
     let text = run(&node, "prepare --all --yes");
     assert_eq!((configs(), node.vm(104).balloon_target_mib), (before, 8192));
-    assert!(node.conf(103).ends_with("[PENDING]\nmemory: 6144\n"));
+    assert!(
+        node.conf(103)
+            .ends_with("[PENDING]\nballoon: 4151\nmemory: 6144\n")
+    );
     assert!(
         text.contains("Side effects for 103, 105, 106: see `vm-autoscale prepare --help`"),
         "{text}"

@@ -2,15 +2,11 @@
 
 use super::{FILE, await_line, await_ticks, large_node, qm, reload, run, start};
 use crate::support::command::Command;
-use crate::support::{Node, Vm, eventually};
+use crate::support::{Daemon, Node, Vm, eventually};
 
-fn preparations(node: &Node) -> usize {
-    let raises_ceiling = |words: &&Vec<String>| {
-        words
-            .iter()
-            .any(|word| word == "--cores" || word == "--memory")
-    };
-    node.commands().iter().filter(raises_ceiling).count()
+/// The number of preparations in the log of `daemon`.
+fn preparations(daemon: &Daemon) -> usize {
+    daemon.log().matches("prepare by vm-autoscale: set").count()
 }
 
 #[test]
@@ -50,7 +46,7 @@ fn the_file_a_reload_and_one_reboot_are_enough_and_one_command_undoes_them() {
     eventually("the guest has more", || {
         node.vm(101).vcpus_online == 8 && node.vm(101).total_mib > 2400.0
     });
-    assert_eq!((preparations(&node), node.vm(101).oom_kills), (1, 0));
+    assert_eq!((preparations(&daemon), node.vm(101).oom_kills), (1, 0));
 
     node.set_load(101, |load| load.memory_mib = 200.0.into());
     daemon.eventually("the need falls", |state| {
@@ -96,13 +92,17 @@ fn a_reverted_preparation_is_repeated_only_for_another_range() {
         daemon.log()
     );
 
+    assert_eq!(preparations(&daemon), 2);
+
     // The agent of another node has only /etc/pve.
     assert!(daemon.stop().success());
     std::fs::remove_dir_all(node.path("var/lib/vm-autoscale")).unwrap();
     let daemon = start(&node, config);
     await_line(&daemon, 102, "no longer prepared");
     await_ticks(&daemon);
-    assert_eq!(preparations(&node), 3, "two of the agent, and the edit");
+    for id in [101, 102] {
+        assert!(!node.conf(id).contains("8192"), "{}", node.conf(id));
+    }
 
     reload(&node, &daemon, &config.replace("200%", "300%"));
     for id in [101, 102] {
@@ -119,7 +119,7 @@ fn the_agent_waits_for_its_mode_a_pause_a_lock_and_quorum() {
     let daemon = start(&node, &format!("{FILE}    mode: recommend\n"));
     let stays_unprepared = || {
         await_ticks(&daemon);
-        assert_eq!(preparations(&node), 0, "{}", daemon.log());
+        assert!(!node.conf(101).contains("[PENDING]"), "{}", daemon.log());
     };
     await_line(&daemon, 101, "manage 101 --prepare`, then");
     stays_unprepared();
@@ -172,7 +172,7 @@ fn only_a_limit_of_root_causes_a_preparation() {
         101,
         "2 of the 6 cores that you allow. Run `vm-autoscale manage 101 --prepare`",
     );
-    assert_eq!(preparations(&node), 1);
+    assert_eq!(preparations(&daemon), 1);
 }
 
 #[test]
