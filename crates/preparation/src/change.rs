@@ -225,7 +225,13 @@ impl Preparation<'_> {
         if let Some(earlier) = earlier {
             balloon = file.options(&earlier.written).most_memory();
         } else if may_raise && is_held && balloon < size && size <= ceiling {
-            balloon = Mib::from_f64(file.held_at(&edition.written)).min(ceiling);
+            // The overhead of a higher ceiling waits for the power cycle.
+            let next = file.options(&edition.written);
+            balloon = if next.memory > ceiling {
+                size
+            } else {
+                next.most_memory()
+            };
         } else if edition.holder.is_none() || is_held && before.balloon.is_some() {
             return None;
         }
