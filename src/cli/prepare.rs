@@ -36,7 +36,11 @@ use vm_autoscale_record::logging;
 /// Side effects for CPU: with hotplug, each virtio disk has one queue instead of one per vCPU (with virtio-scsi-single, set the
 /// disk option queues). The VM cannot start on, or migrate to, a node with fewer CPUs than its new cores.
 ///
-/// Side effects for memory: at boot, the guest sees all of the higher memory until its balloon has filled, and a tmpfs or a
+/// Side effects for memory with virtio-mem, the default for Linux: the device is in args, so only root can change it, Terraform must
+/// ignore it, and a move to another cluster needs --undo first. A snapshot with RAM or a hibernation can fail while the VM is grown,
+/// and then blocks all snapshots until a power cycle.
+///
+/// Side effects of a memory ceiling (memory.method: balloon): at boot, the guest sees all of the higher memory until its balloon has filled, and a tmpfs or a
 /// program can size itself by that. The guest's kernel uses 2 % of the added memory. Hibernation and snapshots with RAM allocate
 /// twice the higher memory on their storage, and the static HA scheduler counts all of it.
 ///
@@ -117,6 +121,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
 
 fn prepare(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<Prepared, Failure> {
     let order = PrepareOrder {
+        is_root: true,
         vm: guest.id,
         deflate_on_oom: args.deflate_on_oom,
         only_needed: args.selection.single().is_none() && !args.undo,

@@ -21,6 +21,8 @@ pub(super) struct ManageOrder {
     /// Whether to set the options that the VM needs to reach its maximums.
     pub(super) prepare: bool,
     pub(super) dry_run: bool,
+    /// See [`PrepareOrder::is_root`].
+    pub(super) is_root: bool,
 }
 
 pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: ManageOrder) {
@@ -89,6 +91,7 @@ async fn add_reach(
 ) -> Result<Managed, ApiProblem> {
     let needed = PrepareOrder {
         limits: order.limits,
+        is_root: order.is_root,
         ..PrepareOrder::for_limits(order.vm)
     };
     match prepare::prepare(context, needed, !order.prepare || order.dry_run).await {

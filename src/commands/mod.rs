@@ -34,8 +34,8 @@ use vm_autoscale_act::Executor;
 use vm_autoscale_api::Request;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    Change, Command, EventKind, GuestKind, NodeName, Pause, Problem, Reading, Reason, Settings,
-    VmId,
+    Actor, Change, Command, EventKind, GuestKind, NodeName, Pause, Problem, Reading, Reason,
+    Settings, VmId,
 };
 use vm_autoscale_observe::Observer;
 use vm_autoscale_record::State;
@@ -73,6 +73,7 @@ fn start(daemon: &mut dyn Daemon, request: Request) {
                 limits,
                 prepare,
                 dry_run,
+                is_root: request.by == Actor::Root,
             };
             manage::start(daemon, request, order)
         }
@@ -91,6 +92,7 @@ fn start(daemon: &mut dyn Daemon, request: Request) {
                 deflate_on_oom,
                 only_needed,
                 limits: Default::default(),
+                is_root: request.by == Actor::Root,
             };
             prepare::start(daemon, request, order, undo)
         }

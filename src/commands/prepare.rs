@@ -4,13 +4,14 @@ use super::run::{problem, run_command};
 use super::{Context, Daemon, offline, queue, records};
 use vm_autoscale_api::{ApiProblem, CommandResult, Prepared, ProblemCode, Request};
 use vm_autoscale_host::pools;
+use vm_autoscale_model::present::VIRTIO_MEM_COSTS;
 use vm_autoscale_model::present::detail::NOTHING_TO_SET;
-use vm_autoscale_model::{Actor, Command, Correction, DeflateOnOom, VmId};
+use vm_autoscale_model::{Actor, Command, Correction, DeflateOnOom, VirtioMemChange, VmId};
 use vm_autoscale_plans::{Prepare, PrepareOrder, Refusal, UndoPrepare};
 use vm_autoscale_pve::packages::hibernation_warning;
 
 pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: PrepareOrder, is_undo: bool) {
-    let (vm, is_root) = (order.vm, request.by == Actor::Root);
+    let (vm, is_root) = (order.vm, order.is_root);
     let dry_run = request.command.is_dry_run();
     if is_undo && (dry_run || order.deflate_on_oom) {
         let why = "undo cannot be combined with dry_run or deflate_on_oom";
@@ -87,7 +88,9 @@ pub(super) fn start_automatic(
             .not_known
             .iter()
             .map(|what| format!("It is unknown {what}."));
-        let notes = Vec::from_iter(prepared.notes.iter().cloned().chain(unknown));
+        let price = (prepared.virtio_mem == Some(VirtioMemChange::Added))
+            .then(|| format!("With virtio-mem, {}.", VIRTIO_MEM_COSTS.join(". Also, ")));
+        let notes = Vec::from_iter(prepared.notes.iter().cloned().chain(unknown).chain(price));
         if !notes.is_empty() {
             tracing::info!(VMID = vm.get(), "VM {vm}: {}", notes.join(" "));
         }
@@ -114,11 +117,14 @@ pub(super) async fn prepare(
 async fn run(context: &Context, vm: VmId, command: &mut Prepare) -> Result<(), Refusal> {
     run_command(context, vm, command).await?;
     let corrections = &command.corrections;
-    let undoes_ceiling = corrections
-        .iter()
-        .any(|it| matches!(it, Correction::CeilingUndone { .. }));
+    let needs_attention = corrections.iter().any(|it| {
+        matches!(
+            it,
+            Correction::CeilingUndone { .. } | Correction::WithoutVirtioMem(_)
+        )
+    });
     match Correction::sentence(corrections, vm) {
-        Some(line) if undoes_ceiling => tracing::warn!(VMID = vm.get(), "VM {vm}: {line}"),
+        Some(line) if needs_attention => tracing::warn!(VMID = vm.get(), "VM {vm}: {line}"),
         Some(line) => tracing::info!(VMID = vm.get(), "VM {vm}: {line}"),
         None => {}
     }
@@ -166,7 +172,11 @@ pub(super) fn detail(prepared: &Prepared) -> String {
         .map(|it| format!("took back {}", it.restored.join(", ")));
     let set = (prepared.set.iter()).map(|setting| format!("{}: {}", setting.option, setting.value));
     let set = (!prepared.set.is_empty()).then(|| format!("set {}", Vec::from_iter(set).join(", ")));
-    let parts = [set, deflation, undone];
+    let device = prepared.virtio_mem.map(|change| match change {
+        VirtioMemChange::Added => "added a virtio-mem device to args".to_owned(),
+        VirtioMemChange::Removed => "took the virtio-mem device out of args".to_owned(),
+    });
+    let parts = [set, device, deflation, undone];
     match prepared.done {
         true => parts.into_iter().flatten().collect::<Vec<_>>().join("; "),
         false => NOTHING_TO_SET.to_owned(),

@@ -16,8 +16,8 @@ use super::{Context, Daemon, assess, prepare, queue};
 use vm_autoscale_host::pools;
 use vm_autoscale_model::present::stays_released;
 use vm_autoscale_model::{
-    CapabilityCause, ConfiguredOptions, Gap, GuestKind, LastBoot, MemoryAccount, Power, Reason,
-    Resource, ScalingRange, Settings, Snapshot, UserLimits, VmId, VmView,
+    CapabilityCause, ConfiguredOptions, FailedPlug, Gap, GuestKind, LastBoot, MemoryAccount, Power,
+    Reason, Resource, ScalingRange, Settings, Snapshot, UserLimits, VmId, VmView,
 };
 use vm_autoscale_plans::{Assessment, Due, Prepare};
 use vm_autoscale_pve::VmConfig;
@@ -76,6 +76,7 @@ struct Facts {
     leaves_vcpus_offline: bool,
     is_ceiling_too_high: bool,
     last_boot: Option<LastBoot>,
+    failed_plug: Option<FailedPlug>,
 }
 
 /// A configuration that is cheap to compare as long as the observer has not read it again.
@@ -234,6 +235,7 @@ fn facts(
             .map(|can| can.obstacle().map(discriminant)),
         leaves_vcpus_offline: daemon.state()?.leaves_vcpus_offline(vm.id),
         last_boot: account.map(|account| account.last_boot(vm.id)),
+        failed_plug: account.and_then(|account| account.failed_plugs.get(&vm.id).copied()),
         is_ceiling_too_high: account.is_some_and(|account| {
             account.is_ceiling_too_high(
                 vm.id,

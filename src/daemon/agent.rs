@@ -29,6 +29,8 @@ use vm_autoscale_model::{
     Reading, Reclaimed, Resource, Selection, Snapshot, VmId, VmView,
 };
 use vm_autoscale_observe::Readings;
+use vm_autoscale_pve::ladder::DimmLimits;
+use vm_autoscale_pve::virtio_mem::USUAL_ADDRESS_BITS;
 use vm_autoscale_pve::{CommandLimits, Qm};
 use vm_autoscale_record::State;
 
@@ -52,6 +54,8 @@ pub(super) struct Process {
     pub(super) started: Moment,
     /// The start time by the monotonic clock.
     pub(super) began: Instant,
+    /// The address bits of the node's CPUs.
+    pub(super) address_bits: u32,
 }
 
 impl Process {
@@ -100,7 +104,11 @@ impl Agent {
         }
         let executor = Executor::new(layout.clone(), node.clone(), qm);
         executor.record_in_notes(config.settings.record_in_notes);
+        let address_bits = DimmLimits::read(&layout)
+            .address_bits
+            .unwrap_or(USUAL_ADDRESS_BITS);
         let process = Process {
+            address_bits,
             layout,
             node,
             options,

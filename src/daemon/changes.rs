@@ -56,6 +56,10 @@ impl Changes {
             let executor = self.executor.clone();
             tokio::spawn(async move { executor.stop_shrink(keeps).await });
         }
+        for &(vm, step) in &plan.reclaimed.virtio_mem {
+            let executor = self.executor.clone();
+            tokio::spawn(async move { executor.follow_virtio_mem(vm, step).await });
+        }
     }
 
     /// Starts to return the node's free memory before the agent stops. Returns the guests that stay reduced, with their

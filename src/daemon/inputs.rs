@@ -146,6 +146,7 @@ impl Inputs {
         report.load = settled.map(cluster::load);
         report.spent.clone_from(&self.spent_here);
         report.selector = Some(Selector::of(&config.settings));
+        report.address_bits = Some(process.address_bits);
         report.set_interval(config.settings.check_interval);
         if let Some(state) = state {
             // A report is written only with quorum, but the problem stays open for a while if the quorum comes and goes.

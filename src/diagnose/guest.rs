@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Serialize, Serializer};
 
-use super::{Gain, Scaling};
+use super::{Gain, Scaling, saved_state};
 use crate::commands::account_without_daemon;
 use crate::commands::assess;
 use std::sync::OnceLock;
@@ -219,6 +219,17 @@ pub(super) async fn examine(
             .iter_mut()
             .for_each(|range| range.note_offline_vcpus(vm));
     }
+    // Only the running agent tests the guest.
+    let tested = state
+        .and_then(|state| state.vm(vm))
+        .into_iter()
+        .flat_map(|vm| vm.ranges.iter());
+    for tested in tested.filter(|range| matches!(range.gap, Some(Gap::UnusedVirtioMem { .. }))) {
+        let same = ranges
+            .iter_mut()
+            .filter(|range| range.resource == tested.resource && range.gap.is_none());
+        same.for_each(|range| range.clone_from(tested));
+    }
     if settings.exclusion(&candidate).is_some() {
         gains.clear();
         ranges.clear();
@@ -228,6 +239,8 @@ pub(super) async fn examine(
     let mut attention = warnings(&found, &scaling, &ranges, needs_advice);
     attention.extend(settings.ignored_tag(&candidate).map(|why| why.to_string()));
     attention.extend(state.and_then(|state| small_cache(state, vm)));
+    attention
+        .extend(saved_state::warnings(layout, &found, text.as_deref().unwrap_or_default()).await);
     attention.extend(state.and_then(|state| state.vm(vm)?.pending_below_need()));
     let guest = GuestState {
         // An unmanaged guest is examined only on request, and then gets the same checks.

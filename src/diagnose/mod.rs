@@ -12,6 +12,7 @@ mod opt_in;
 mod overcommit;
 mod report;
 mod restrict;
+mod saved_state;
 mod scaling;
 mod secrets;
 mod tagged;

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use vm_autoscale_model::{ConfiguredOptions, Method, Mib, Resource, VmSettings};
 use vm_autoscale_observe::Inspection;
-use vm_autoscale_pve::Hotplug;
+use vm_autoscale_pve::{Hotplug, VmConfig};
 
 /// The conditions under which the agent scales one guest.
 pub(crate) struct Scaling {
@@ -35,7 +35,7 @@ impl Scaling {
 pub(crate) enum Gain {
     /// CPU hotplug, or more vCPUs to plug.
     Vcpus,
-    /// Memory hotplug, or a higher memory ceiling.
+    /// Memory hotplug, virtio-mem, or a higher memory ceiling.
     Memory,
     /// A balloon device.
     Balloon,
@@ -47,9 +47,10 @@ impl Gain {
         let before = found.config.next();
         let after = found.advice.applied_to(before);
         let adds = |feature| after.hotplug.contains(&feature) && !before.hotplug.contains(&feature);
+        let most = |config: &VmConfig| config.memory + config.configured_options().virtio_mem;
         let gains = [
             (adds(Hotplug::Cpu) || after.max_vcpus() > before.max_vcpus()).then_some(Self::Vcpus),
-            (adds(Hotplug::Memory) || after.memory > before.memory).then_some(Self::Memory),
+            (adds(Hotplug::Memory) || most(&after) > most(before)).then_some(Self::Memory),
             (after.has_balloon() && !before.has_balloon()).then_some(Self::Balloon),
         ];
         gains.into_iter().flatten().collect()

@@ -1,4 +1,4 @@
-//! The only process of the test VM. It loads the balloon driver, brings a new vCPU online, and prints what the guest has on
+//! The only process of the test VM. It loads the drivers for memory, brings a new vCPU online, and prints what the guest has on
 //! the serial console.
 
 use std::fs::{self, File};
@@ -12,14 +12,14 @@ use nix::mount::{MsFlags, mount};
 use serde::{Deserialize, Serialize};
 
 use vm_autoscale_host::NodeMemory;
-use vm_autoscale_model::Mib;
+use vm_autoscale_model::{Mib, VirtioMem};
 
 /// The path of this program in the guest.
 pub(super) const INIT: &str = "/vm-autoscale-self-test";
 /// The directory of the kernel modules, which are loaded in the order of their names.
 pub(super) const MODULES: &str = "/modules";
 /// The kernel passes the variable on to this program. The last two options are for [`touch_memory`].
-pub(super) const KERNEL_OPTIONS: &str = "console=ttyS0 quiet LD_LIBRARY_PATH=/lib64 transparent_hugepage=never sysctl.vm.compaction_proactiveness=0";
+pub(super) const KERNEL_OPTIONS: &str = "console=ttyS0 quiet LD_LIBRARY_PATH=/lib64 memhp_default_state=online transparent_hugepage=never sysctl.vm.compaction_proactiveness=0";
 pub(super) const REPORTS_EVERY: Duration = Duration::from_millis(100);
 /// `MODULE_INIT_COMPRESSED_FILE` of finit_module(2).
 const COMPRESSED: ModuleInitFlags = ModuleInitFlags::from_bits_retain(4);
@@ -36,7 +36,7 @@ pub(super) struct GuestState {
 
 impl GuestState {
     pub(super) fn is_about(self, other: Self) -> bool {
-        self.cpus == other.cpus && self.memory.0.abs_diff(other.memory.0) <= 2
+        self.cpus == other.cpus && self.memory.0.abs_diff(other.memory.0) < VirtioMem::REMAINDER.0
     }
 }
 

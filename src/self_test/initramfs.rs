@@ -1,4 +1,4 @@
-//! Packs the only file system of the test VM: this program, its libraries, and the drivers of the balloon.
+//! Packs the only file system of the test VM: this program, its libraries, and the drivers of the balloon and of virtio-mem.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -29,7 +29,7 @@ pub(super) async fn build(layout: &Layout, release: &str) -> Result<Vec<u8>> {
     }
     let modules = layout.root().join("lib/modules").join(release);
     let dependencies = String::from_utf8(read(&modules.join("modules.dep"))?)?;
-    for (position, path) in balloon_modules(&dependencies).into_iter().enumerate() {
+    for (position, path) in memory_modules(&dependencies).into_iter().enumerate() {
         let name = format!("{MODULES}/{position:02}-{}", file_name(path));
         files.push((name, modules.join(path)));
     }
@@ -49,12 +49,14 @@ fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-/// The kernel modules for the balloon, in the order of loading. A line of modules.dep(5) is loaded from its end, and a
+/// The kernel modules for the balloon and for virtio-mem, in the order of loading. A line of modules.dep(5) is loaded from its end, and a
 /// driver that is built into the kernel has no line.
-pub(super) fn balloon_modules(dependencies: &str) -> Vec<&str> {
+pub(super) fn memory_modules(dependencies: &str) -> Vec<&str> {
     let mut modules = Vec::new();
     for (module, needs) in dependencies.lines().filter_map(|line| line.split_once(':')) {
-        if let Some(("virtio_pci" | "virtio_balloon", _)) = file_name(module).split_once('.') {
+        if let Some(("virtio_pci" | "virtio_balloon" | "virtio_mem", _)) =
+            file_name(module).split_once('.')
+        {
             for path in needs.split_whitespace().rev().chain([module]) {
                 if !modules.contains(&path) {
                     modules.push(path);

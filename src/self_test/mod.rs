@@ -35,6 +35,8 @@ use vm_autoscale_pve::{Cgroup, CommandLimits, Pvesh, Qm, pmxcfs, qmp};
 const NEEDED: Mib = Mib(MEMORY.0 + 256);
 /// The memory that the test reclaims and returns.
 const RECLAIMED: Mib = Mib(512);
+/// The memory that the test plugs through virtio-mem. The guest does not touch it.
+const PLUGGED: Mib = Mib(512);
 /// The time limit for the boot, which is slow without KVM.
 const BOOTS_WITHIN: Duration = Duration::from_secs(300);
 /// The time limit for the guest to show a change that QEMU has accepted.
@@ -177,11 +179,13 @@ impl SelfTest<'_> {
         self.report.qemu = qmp::query_version(&self.layout.qmp_socket(vm)).await.ok();
         let booted = self.await_guest(vm, BOOTS_WITHIN, |_| true).await?;
         self.end(StepResult::Pass, describe(booted));
-        let (mut reduced, mut grown) = (booted, booted);
+        let (mut reduced, mut plugged, mut grown) = (booted, booted, booted);
+        plugged.memory = booted.memory + PLUGGED;
         reduced.memory = booted.memory.saturating_sub(RECLAIMED);
         grown.cpus += 1;
 
-        let [all, less] = [MEMORY, MEMORY.saturating_sub(RECLAIMED)].map(Amount::Memory);
+        let [all, less, more] =
+            [MEMORY, MEMORY.saturating_sub(RECLAIMED), MEMORY + PLUGGED].map(Amount::Memory);
         let cgroup = Cgroup::new(self.layout, vm);
         self.begin("reclaim memory")?;
         let before = cgroup.memory()?.without_cache();
@@ -199,6 +203,8 @@ impl SelfTest<'_> {
         let [one, two] = [1, 2].map(Amount::vcpus);
         for (name, method, sizes, expected) in [
             ("return memory", Method::Balloon, [less, all], booted),
+            ("plug memory", Method::VirtioMem, [all, more], plugged),
+            ("unplug memory", Method::VirtioMem, [more, all], booted),
             ("add a vCPU", Method::Vcpus, [one, two], grown),
             ("remove a vCPU", Method::Vcpus, [two, one], booted),
         ] {

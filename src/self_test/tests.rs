@@ -1,4 +1,4 @@
-use super::initramfs::{append, balloon_modules};
+use super::initramfs::{append, memory_modules};
 use super::vm::Origin;
 use super::*;
 
@@ -38,12 +38,12 @@ fn only_an_unedited_vm_with_its_own_vmid_in_args_is_a_test_vm() {
 #[test]
 fn each_kernel_module_is_loaded_once_and_after_its_dependencies() {
     let others = "k/virtio_net.ko: k/virtio.ko\nk/virtio_pci_modern_dev.ko:\n";
-    assert!(balloon_modules(others).is_empty());
+    assert!(memory_modules(others).is_empty());
     let all = format!(
         "{others}k/virtio_pci.ko.xz: k/virtio.ko k/ring.ko\nk/virtio_balloon.ko: k/virtio.ko k/ring.ko\n"
     );
     assert_eq!(
-        balloon_modules(&all),
+        memory_modules(&all),
         [
             "k/ring.ko",
             "k/virtio.ko",

@@ -15,7 +15,8 @@ use super::guest;
 use vm_autoscale_cluster::{Mounted, mark_released};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{EXCLUDING_TAG, Finding, Mib, NodeName, Subject, VmId};
-use vm_autoscale_pve::{CommandLimits, Members, VmList, command, error, pmxcfs};
+use vm_autoscale_pve::virtio_mem::{Device, Support};
+use vm_autoscale_pve::{CommandLimits, Members, VmConfig, VmList, command, error, pmxcfs};
 
 /// The memory of the test VM.
 pub(crate) const MEMORY: Mib = Mib(1024);
@@ -171,7 +172,13 @@ impl<'a> TestVms<'a> {
             guest::KERNEL_OPTIONS
         );
         let (kernel, initramfs) = (kernel.display(), initramfs.display());
-        let args = format!("-kernel '{kernel}' -initrd '{initramfs}' -append '{append}'");
+        let device = Device::for_growth(
+            &VmConfig::parse(&format!("memory: {}", MEMORY.0)),
+            super::PLUGGED,
+            Support::default(),
+        );
+        let device = device.map_err(|why| anyhow!("{why}"))?;
+        let args = format!("{device} -kernel '{kernel}' -initrd '{initramfs}' -append '{append}'");
         let (memory, kvm) = (MEMORY.0.to_string(), if kvm { "1" } else { "0" });
         let computed = [("kvm", kvm), ("memory", &memory), ("args", &args)];
         self.qm("create", vm, &[&OPTIONS[..], &computed].concat())

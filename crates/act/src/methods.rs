@@ -20,7 +20,7 @@ use super::judge::{CommandResult, judge};
 /// MiB per second.
 pub(super) fn settle_time(method: Method) -> Duration {
     match method {
-        Method::Balloon => Duration::from_secs(10),
+        Method::Balloon | Method::VirtioMem => Duration::from_secs(10),
         _ => Duration::from_secs(2),
     }
 }
@@ -137,7 +137,7 @@ pub(super) fn size_option(method: Method) -> SizeOption {
     match method {
         Method::Vcpus => SizeOption::Vcpus,
         Method::Cpulimit | Method::ContainerCpuLimit => SizeOption::Cpulimit,
-        Method::Balloon => SizeOption::Balloon,
+        Method::Balloon | Method::VirtioMem => SizeOption::Balloon,
         Method::Dimm | Method::Limit => SizeOption::Memory,
         Method::Cores => SizeOption::Cores,
     }
@@ -173,6 +173,11 @@ pub(super) async fn read(layout: &Layout, vm: VmId, method: Method) -> Reading<A
             .map(|v| Amount::Cpu(Cores::whole(v.len() as u32))),
         Method::Balloon => match qmp::query_balloon(&socket).await {
             Ok(Some(balloon)) => Ok(Amount::Memory(balloon.actual)),
+            Ok(None) => Err(CapabilityCause::NoBalloonDevice.to_string()),
+            Err(why) => Err(why),
+        },
+        Method::VirtioMem => match qmp::query_allocated(&socket).await {
+            Ok(Some(size)) => Ok(Amount::Memory(size)),
             Ok(None) => Err(CapabilityCause::NoBalloonDevice.to_string()),
             Err(why) => Err(why),
         },

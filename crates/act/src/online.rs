@@ -1,4 +1,5 @@
-//! Brings plugged vCPUs online through the guest agent, and with `guest_agent: online` also DIMMs.
+//! Brings plugged vCPUs online through the guest agent, and the memory of virtio-mem. With `guest_agent: online`, DIMMs
+//! follow too.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -127,6 +128,17 @@ impl Onliner {
                 }
                 onliner.visit(vm, steps.into()).await;
             });
+        }
+    }
+
+    /// Lets the guest of `vm` bring the memory of virtio-mem online for the rest of its boot.
+    pub(super) async fn keep_memory_online(&self, vm: VmId) {
+        if !lock(&self.allowed).contains_key(&vm) {
+            return;
+        }
+        // If the memory stays offline, the VM's range says so.
+        if let Err(why) = self.agents.keep_memory_online(vm).await {
+            tracing::debug!("VM {vm}: plugged memory may still be offline: {why}");
         }
     }
 

@@ -72,10 +72,10 @@ impl Qemu {
             .insert(vm, BalloonMove { at, before });
     }
 
-    /// Lowers the target of the balloon to `size`, unless the guest has less than that or more than `most`.
+    /// Lowers the target of the balloon and of virtio-mem to `size`, unless the guest has less than that or more than `most`.
     pub(super) async fn lower(&self, vm: VmId, size: Mib, most: Mib) -> Result<(), OutcomeCause> {
         let expected = size..=most;
-        match qmp::set_balloon(&self.layout.qmp_socket(vm), size, &expected).await? {
+        match qmp::set_size(&self.layout.qmp_socket(vm), size, &expected).await? {
             has if expected.contains(&has) => Ok(()),
             has => Err(OutcomeCause::MovedMeanwhile(Amount::Memory(has))),
         }
@@ -186,7 +186,7 @@ impl Actuator for Qemu {
         if config.is_some_and(|config| config.hotplug.contains(&Hotplug::Memory)) {
             self.note_move(guest, self.memory_at_rest(guest).await);
         }
-        match qmp::set_balloon(&self.layout.qmp_socket(guest), size, &(Mib::ZERO..=size)).await? {
+        match qmp::set_size(&self.layout.qmp_socket(guest), size, &(Mib::ZERO..=size)).await? {
             has if has > size => Err(OutcomeCause::MovedMeanwhile(Amount::Memory(has))),
             _ => Ok(()),
         }

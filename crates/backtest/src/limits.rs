@@ -36,7 +36,10 @@ impl Grid {
             (
                 Resource::Memory,
                 _,
-                MemoryMethod::Auto | MemoryMethod::Balloon | MemoryMethod::Off,
+                MemoryMethod::Auto
+                | MemoryMethod::Balloon
+                | MemoryMethod::VirtioMem
+                | MemoryMethod::Off,
             ) => every(BALLOON_GRAIN.as_f64()),
         }
     }

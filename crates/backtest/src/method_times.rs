@@ -12,7 +12,7 @@ const GUEST: Duration = Duration::from_secs(1);
 /// The time from a decision to use `method` until the guest has the new size.
 pub fn until_live(method: Method) -> Duration {
     match method {
-        Method::Vcpus | Method::Balloon | Method::Dimm => QM_SET + GUEST,
+        Method::Vcpus | Method::Balloon | Method::Dimm | Method::VirtioMem => QM_SET + GUEST,
         // The kernel of the node enforces these limits, without the guest.
         Method::Cpulimit | Method::ContainerCpuLimit | Method::Limit => QM_SET,
         // pvestatd moves a container to its CPUs every 10 s (pvestatd.pm: rebalance_lxc_containers).

@@ -112,7 +112,12 @@ impl RealGuest<'_> {
             return self.setup();
         }
         let next = self.config.next();
-        let advised = advise(next, self.places, self.wish(), Methods::wanted_by(self.own));
+        let advised = advise(
+            next,
+            self.places,
+            self.wish(),
+            Methods::wanted_by(self.own, &next.configured_options()),
+        );
         let config = advised.applied_to(next);
         RealGuest {
             config: &config,
@@ -195,8 +200,11 @@ impl RealGuest<'_> {
             MemoryMethod::Dimm => dimms,
             MemoryMethod::Auto if is_pinned => dimms,
             MemoryMethod::Auto if has_dimms => Some((MemoryMethod::Balloon, ANY_MEMORY)),
-            MemoryMethod::Auto | MemoryMethod::Balloon => {
-                (!is_pinned).then_some((MemoryMethod::Balloon, config.memory))
+            MemoryMethod::Balloon => (!is_pinned).then_some((MemoryMethod::Balloon, config.memory)),
+            // virtio-mem continues the balloon in the same steps.
+            MemoryMethod::Auto | MemoryMethod::VirtioMem => {
+                let most = config.memory + config.configured_options().virtio_mem;
+                (!is_pinned).then_some((MemoryMethod::Balloon, most))
             }
         }
     }

@@ -35,7 +35,7 @@ pub struct GuestState {
 }
 
 impl Aftermath {
-    /// Checks the guest `vm` of `node`. The start of an unmanaged VM without a record or our line is no matter of this program.
+    /// Checks the guest `vm` of `node`. The start of an unmanaged VM without a record, our line or our device is no matter of this program.
     ///
     /// # Errors
     /// The guest is not on the node, or its files cannot be read.
@@ -49,6 +49,7 @@ impl Aftermath {
         let command = restore_command_from_notes(vm, &text);
         let is_ours = state.is_managed
             || place_of_line(&text).is_some()
+            || VmConfig::parse(&text).next().virtio_mem.is_some()
             || files.read(&record_path(vm))?.is_some();
         if !is_ours && command.is_none() {
             return Ok(Self::default());

@@ -280,11 +280,14 @@ impl Baseline {
         // A balloon and a higher limit are set without a command. One that writes them to the file has its own intent.
         let is_in_file = |to: Mib| {
             is.is_some_and(|is| match change.method {
-                Method::Balloon => is.balloon == Some(to) && is.shares == Some(0),
+                Method::Balloon | Method::VirtioMem => {
+                    is.balloon == Some(to) && is.shares == Some(0)
+                }
                 _ => is.memory == to,
             })
         };
-        if let (Method::Balloon | Method::Limit, Amount::Memory(to)) = (change.method, change.to)
+        if let (Method::Balloon | Method::VirtioMem | Method::Limit, Amount::Memory(to)) =
+            (change.method, change.to)
             && (change.method.moves_balloon() || change.grows())
             && !is_in_file(to)
         {
@@ -300,7 +303,7 @@ impl Baseline {
             Method::Dimm | Method::Limit => vec![(SizeOption::Memory, from, to)],
             Method::Cores => vec![(SizeOption::Cores, from, to)],
             // The same command turns auto-ballooning off.
-            Method::Balloon => vec![
+            Method::Balloon | Method::VirtioMem => vec![
                 (SizeOption::Balloon, from, to),
                 (SizeOption::Shares, 0.0, 0.0),
             ],

@@ -58,7 +58,9 @@ pub use release_requests::{
     ReleaseRequest, end_release, is_outdated, note_managed, request_release, requested_releases,
 };
 pub use released::{mark_released, released_path};
-pub use report::{AgentReport, GuestSpent, Load, LoadSum, ReportedProblem, digest};
+pub use report::{
+    AgentReport, GuestSpent, Load, LoadSum, ReportedProblem, digest, virtio_mem_support,
+};
 pub use round::{AppliedChange, Arrival, Round, View};
 pub use selections::SelectionDifferences;
 pub use settings::{

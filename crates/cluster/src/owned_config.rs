@@ -40,7 +40,8 @@ pub fn rightsized(
 /// A guest's configuration, with its configured sizes.
 #[derive(Debug, Clone)]
 pub struct OwnedConfig {
-    node: NodeName,
+    /// The node that has the guest.
+    pub node: NodeName,
     /// The guest.
     pub vm: VmId,
     /// The time of the reading.
@@ -80,8 +81,11 @@ impl OwnedConfig {
             facts.accept(&text, at);
             facts.baseline
         });
-        let configured =
-            (baseline.as_ref()).map_or(config.configured_options(), |baseline| baseline.own);
+        let present = config.configured_options();
+        let configured = ConfiguredOptions {
+            virtio_mem: present.virtio_mem,
+            ..baseline.as_ref().map_or(present, |baseline| baseline.own)
+        };
         Self {
             node: node.clone(),
             vm,

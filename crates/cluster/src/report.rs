@@ -11,6 +11,8 @@ use vm_autoscale_model::{
     Amount, BudgetUse, Format, Moment, NodeName, Selector, Stored, VmId, sanitize,
 };
 
+use vm_autoscale_pve::virtio_mem::{Support, USUAL_ADDRESS_BITS};
+
 use super::files::{FilesError, NODES, SharedFiles, report_path};
 
 /// The time between two reports, by which the other nodes notice a dead agent. A start, a stop, and a change of the
@@ -78,6 +80,10 @@ pub struct AgentReport {
     )]
     #[schemars(skip)]
     pub selector: Option<Selector>,
+    /// The address bits of the node's CPUs. An agent that does not count the memory of virtio-mem reports none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub address_bits: Option<u32>,
 }
 
 fn if_readable<'de, D: serde::Deserializer<'de>>(
@@ -156,6 +162,7 @@ impl AgentReport {
             releases: BTreeMap::new(),
             offer: None,
             selector: None,
+            address_bits: None,
         }
     }
 
@@ -187,6 +194,7 @@ impl AgentReport {
             spent: Vec::new(),
             offer: None,
             selector: None,
+            address_bits: None,
             ..self.clone()
         }
     }
@@ -236,6 +244,40 @@ impl AgentReport {
         }
         Ok(reports)
     }
+}
+
+/// What the nodes of the cluster allow for virtio-mem. `node` is this one, and has `address_bits`.
+///
+/// # Errors
+/// The shared files could not be read.
+pub fn virtio_mem_support(
+    files: &impl SharedFiles,
+    node: &NodeName,
+    address_bits: Option<u32>,
+    now: Moment,
+) -> Result<Support, FilesError> {
+    let mut reports = BTreeMap::from_iter(AgentReport::read_all(files)?);
+    reports.remove(node);
+    let others = files
+        .list("nodes")?
+        .into_iter()
+        .filter_map(|name| name.parse::<NodeName>().ok());
+    let of_others = others
+        .filter(|other| other != node)
+        .map(|other| reports.get(&other)?.as_ref()?.address_bits);
+    let all = of_others
+        .chain([address_bits])
+        .map(|bits| bits.unwrap_or(USUAL_ADDRESS_BITS));
+    // An agent that was stopped long ago has been removed.
+    let is_older = |report: &AgentReport| {
+        report.address_bits.is_none() && (report.running || report.is_recent(now))
+    };
+    Ok(Support {
+        address_bits: all.min().unwrap_or(USUAL_ADDRESS_BITS),
+        is_default: reports
+            .values()
+            .all(|report| report.as_ref().is_some_and(|report| !is_older(report))),
+    })
 }
 
 /// A short digest of settings (FNV-1a, 64 bits). It detects differences but gives no protection against manipulation.

@@ -7,8 +7,8 @@ mod container;
 use std::sync::Arc;
 
 use vm_autoscale_model::{
-    Amount, Cores, GuestKind, Method, MethodObstacle, MethodState, Mib, Missing, Moment, Reading,
-    Reason, Resource, Size, Stops, VmView,
+    Amount, Capability, Cores, GuestKind, Method, MethodObstacle, MethodState, Mib, Missing,
+    Moment, Reading, Reason, Resource, Size, Stops, VmView,
 };
 
 pub use container::SHRINK_FRACTION;
@@ -36,7 +36,11 @@ pub fn method_states(vm: &VmView, now: Moment) -> Vec<MethodState> {
         GuestKind::Qemu => &[
             Method::Vcpus,
             Method::Cpulimit,
-            Method::Balloon,
+            if vm.memory.virtio_mem.is_some() {
+                Method::VirtioMem
+            } else {
+                Method::Balloon
+            },
             Method::Dimm,
         ],
         GuestKind::Lxc => &[Method::ContainerCpuLimit, Method::Limit, Method::Cores],
@@ -52,6 +56,7 @@ pub fn method_state(vm: &VmView, method: Method, now: Moment) -> MethodState {
         Method::Cpulimit => cpulimit(vm),
         Method::Balloon => balloon(vm),
         Method::Dimm => dimms(vm),
+        Method::VirtioMem => virtio_mem(vm),
         Method::ContainerCpuLimit => container::cpu_limit(vm),
         Method::Limit => container::limit(vm, now),
         Method::Cores => container::cores(vm),
@@ -115,7 +120,7 @@ fn cpulimit(vm: &VmView) -> MethodState {
 
 /// The memory that the guest can use, without DIMMs that it has not brought online. It is unknown while the position of the balloon is.
 fn usable(vm: &VmView) -> Reading<Mib> {
-    let given = balloon_position(vm).zip(vm.memory.allocated().clone());
+    let given = balloon_position(vm).zip(vm.memory.allocated());
     given.map(|(_, given)| vm.memory.usable(given))
 }
 
@@ -136,18 +141,50 @@ fn balloon(vm: &VmView) -> MethodState {
     // Returning memory does not go through Proxmox VE, which refuses a balloon above a pending `memory`.
     let most = (vm.memory.balloon.most).map(|most| most.max(vm.configured_options.most_memory()));
     let total = most.map_or(total, |most| most.min(total));
+    let offline_dimms = vm
+        .memory
+        .offline
+        .unwrap_or_default()
+        .saturating_sub(vm.memory.plugged_growth());
     let most_back = Mib::from_f64(has.as_f64() * BALLOON_SHRINK_FRACTION).max(BALLOON_SHRINK_LEAST);
     MethodState {
         method: Method::Balloon,
         capability: vm.can.balloon.clone(),
         position: balloon_position(vm).map(Amount::Memory),
         allocation: usable.map(Amount::Memory),
-        ceiling: Amount::Memory(vm.memory.usable(total.min(vm.memory.configured)).max(has)),
+        ceiling: Amount::Memory(
+            (total
+                .min(vm.memory.configured)
+                .saturating_sub(offline_dimms))
+            .max(has),
+        ),
         stops: Stops::Every(BALLOON_GRAIN.into()),
         grow_at_most: None,
         shrink_at_most: Some(Amount::Memory(most_back)),
         no_grow: None,
         no_shrink: None,
+    }
+}
+
+/// The balloon, continued by the device.
+fn virtio_mem(vm: &VmView) -> MethodState {
+    let (memory, balloon) = (&vm.memory, balloon(vm));
+    let all = memory.ceiling.get().unwrap_or(memory.configured);
+    // pvestatd would squeeze a grown guest, and a smaller pending `memory` can keep the balloon from being emptied.
+    let may_plug = matches!(vm.can.virtio_mem, Some(Capability::Now { .. }))
+        && !memory.auto_ballooning().can_lower()
+        && memory.offline.is_none_or(|offline| offline == Mib::ZERO)
+        && balloon.ceiling.value() >= all.as_f64();
+    let device = memory.virtio_mem.filter(|_| may_plug);
+    MethodState {
+        method: Method::VirtioMem,
+        position: balloon_position(vm).map(|size| Amount::Memory(size + memory.plugged_growth())),
+        ceiling: device.map_or(balloon.ceiling, |device| Amount::Memory(all + device.most)),
+        stops: Stops::Around {
+            grain: BALLOON_GRAIN.into(),
+            size: all.into(),
+        },
+        ..balloon
     }
 }
 

@@ -148,6 +148,7 @@ mod tests {
         memory: Mib::gib(4),
         balloon: None,
         shares: None,
+        virtio_mem: Mib::ZERO,
         before_prepare: crate::BeforePrepare {
             memory: None,
             vcpus: None,

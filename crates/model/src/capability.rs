@@ -103,6 +103,9 @@ pub struct Capabilities {
     pub balloon: Capability,
     /// DIMMs, by hot-plug.
     pub dimm: Capability,
+    /// The virtio-mem device; `None` if the VM runs without one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub virtio_mem: Option<Capability>,
     /// The methods of a container. Empty for a VM.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub container: BTreeMap<Method, Capability>,
@@ -118,12 +121,14 @@ impl Capabilities {
         if !self.container.is_empty() {
             return self.container.iter().map(|(l, can)| (*l, can)).collect();
         }
-        vec![
+        let mut methods = vec![
             (Method::Vcpus, &self.vcpus),
             (Method::Cpulimit, &self.cpulimit),
             (Method::Balloon, &self.balloon),
             (Method::Dimm, &self.dimm),
-        ]
+        ];
+        methods.extend(self.virtio_mem.iter().map(|can| (Method::VirtioMem, can)));
+        methods
     }
 
     /// The capabilities of a guest whose methods are unknown because of `why`.
@@ -135,6 +140,7 @@ impl Capabilities {
             cpulimit: no(),
             balloon: no(),
             dimm: no(),
+            virtio_mem: None,
             container: BTreeMap::new(),
             sizes: Arc::default(),
             disagreements: Vec::new(),

@@ -52,6 +52,8 @@ pub enum CapabilityCause {
     NoMemoryHotplug,
     /// `hotplug` got `memory` after the start of QEMU.
     StartedWithoutSlots,
+    /// An option of the VM does not go with its virtio-mem device.
+    VirtioMemConflict,
     /// The balloon driver has stopped sending statistics.
     DriverSilent {
         /// The age of the last statistics.

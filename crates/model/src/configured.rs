@@ -151,6 +151,9 @@ pub struct ConfiguredOptions {
     pub balloon: Option<Mib>,
     /// `shares`; `None` means unset.
     pub shares: Option<u32>,
+    /// The most that the virtio-mem device in `args` can add. It comes from the present file, and is not stored with the options.
+    #[serde(skip)]
+    pub virtio_mem: Mib,
     /// What `prepare` has replaced. It comes from the record of `prepare`, and is not stored with the options.
     #[serde(skip)]
     pub before_prepare: BeforePrepare,

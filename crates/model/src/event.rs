@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::weekly::Week;
 use crate::{
     Amount, ChangeResult, CommandOutcome, CommandRecord, ConfiguredOptions, GuestKind, Method,
-    Moment, NodeName, Outcome, Problem, ProblemEnd, Resource, SizeOption, SizeValue, Topic, VmId,
-    VmName,
+    Moment, NodeName, Outcome, OutcomeCause, Problem, ProblemEnd, Resource, SizeOption, SizeValue,
+    Topic, VmId, VmName,
 };
 
 /// The severity of an event, in the terms of Proxmox VE's notification system.
@@ -213,6 +213,8 @@ impl Event {
         match &self.kind {
             EventKind::Changed(done) => match done.outcome {
                 Outcome::Partial(_) if done.outcome.is_on_course() => Severity::Info,
+                // A backup in the guest is enough to fill the memory with data of the kernel.
+                Outcome::Partial(OutcomeCause::StaysPlugged(_)) => Severity::Info,
                 Outcome::Applied | Outcome::Skipped(_) => Severity::Info,
                 Outcome::Partial(_)
                 | Outcome::Pending(_)

@@ -69,6 +69,7 @@ mod snapshot;
 pub mod ticks;
 mod topic;
 mod user_settings;
+mod virtio_mem;
 pub mod weekly;
 
 pub use ambiguous_limit::{AmbiguousLimit, AmbiguousLimits};
@@ -153,4 +154,7 @@ pub use snapshot::{
 pub use topic::Topic;
 pub use user_settings::{
     Allow, AllowedLimits, RequestedLimits, Span, UserLimit, UserLimits, UserSettings,
+};
+pub use virtio_mem::{
+    FailedPlug, PlugFault, SizeCommands, VirtioMem, VirtioMemChange, VirtioMemStep,
 };

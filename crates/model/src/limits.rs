@@ -32,7 +32,8 @@ pub struct Limits {
 impl Limits {
     /// The limits from `settings` for a guest with the options `configured`.
     ///
-    /// The default maximum is the guest's own configuration. The default minimum is one core, and a quarter of the
+    /// The default maximum is the guest's own configuration, with its virtio-mem device.
+    /// The default minimum is one core, and a quarter of the
     /// memory, but at least 1 GiB (256 MiB for a container, all memory of a smaller guest) and at least the admin's `balloon`.
     /// The options that `prepare` has set raise no minimum.
     pub fn new(settings: &VmSettings, configured: &ConfiguredOptions) -> Self {
@@ -43,13 +44,16 @@ impl Limits {
             (GuestKind::Lxc, None) => configured.cpulimit.unwrap_or(ALL_CPUS),
         };
         let cpu_max = settings.cpu.max.unwrap_or(cores);
-        let memory_max = settings.memory.max.unwrap_or(configured.memory);
+        let memory_max = settings
+            .memory
+            .max
+            .unwrap_or(configured.memory + configured.virtio_mem);
         let base = base_of_minimum(configured, settings);
         // A guest that is configured below the quarter keeps its size.
         let least = Mib(base.memory.0 / 4)
             .min(configured.most_memory())
             .max(least_memory(base.kind).min(base.memory))
-            .max(base.balloon.unwrap_or_default());
+            .max(base.balloon.unwrap_or_default().min(configured.memory));
         Self {
             cpu_min: settings.cpu.min.unwrap_or(LEAST_CPU).min(cpu_max),
             cpu_max,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{LastBoot, Mib, Size, VmId};
+use crate::{FailedPlug, LastBoot, Mib, Size, VmId};
 
 /// The memory of a node as one decision has counted it. Commands check their sizes against it, and compute no figure of
 /// their own.
@@ -29,6 +29,8 @@ pub struct MemoryAccount {
     pub stopped: BTreeMap<VmId, Mib>,
     /// The last boots of the VMs that have a ceiling, and of the others as far as they are known.
     pub boots: BTreeMap<VmId, LastBoot>,
+    /// The running VMs that do not use the memory of their virtio-mem device.
+    pub failed_plugs: BTreeMap<VmId, FailedPlug>,
 }
 
 impl MemoryAccount {

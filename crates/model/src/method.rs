@@ -10,7 +10,7 @@ use super::{ConfiguredOptions, Cores, GuestKind, Mib, Resource, Size};
 /// whole limit slows its own disks and network down.
 pub const QEMU_THREADS: Cores = Cores::milli(200);
 
-/// A way to change one resource of a running guest. VMs have the first four, containers the others.
+/// A way to change one resource of a running guest. VMs have the first five, containers the others.
 #[derive(
     Debug,
     Clone,
@@ -37,6 +37,10 @@ pub enum Method {
     Balloon,
     /// DIMMs, in the sizes that Proxmox VE plugs.
     Dimm,
+    /// The balloon up to `memory`, and a [virtio-mem device](crate::VirtioMem) above it.
+    #[serde(rename = "virtio-mem")]
+    #[strum(serialize = "virtio-mem")]
+    VirtioMem,
     /// The CPU limit of a container (`cpulimit`), in tenths of a core.
     #[serde(rename = "quota")]
     #[strum(serialize = "quota")]
@@ -56,14 +60,16 @@ impl Method {
     pub fn resource(self) -> Resource {
         match self {
             Self::Vcpus | Self::Cpulimit | Self::ContainerCpuLimit | Self::Cores => Resource::Cpu,
-            Self::Balloon | Self::Dimm | Self::Limit => Resource::Memory,
+            Self::Balloon | Self::Dimm | Self::VirtioMem | Self::Limit => Resource::Memory,
         }
     }
 
     /// The kind of guest that has this method.
     pub fn guest(self) -> GuestKind {
         match self {
-            Self::Vcpus | Self::Cpulimit | Self::Balloon | Self::Dimm => GuestKind::Qemu,
+            Self::Vcpus | Self::Cpulimit | Self::Balloon | Self::Dimm | Self::VirtioMem => {
+                GuestKind::Qemu
+            }
             Self::ContainerCpuLimit | Self::Limit | Self::Cores => GuestKind::Lxc,
         }
     }
@@ -75,6 +81,7 @@ impl Method {
             Self::Cpulimit
             | Self::Balloon
             | Self::Dimm
+            | Self::VirtioMem
             | Self::ContainerCpuLimit
             | Self::Limit
             | Self::Cores => false,
@@ -85,14 +92,19 @@ impl Method {
     pub fn limits_cpu_time(self) -> bool {
         match self {
             Self::Cpulimit | Self::ContainerCpuLimit => true,
-            Self::Vcpus | Self::Balloon | Self::Dimm | Self::Limit | Self::Cores => false,
+            Self::Vcpus
+            | Self::Balloon
+            | Self::Dimm
+            | Self::VirtioMem
+            | Self::Limit
+            | Self::Cores => false,
         }
     }
 
     /// Whether the method moves the balloon, which the auto-ballooning of Proxmox VE also moves.
     pub fn moves_balloon(self) -> bool {
         match self {
-            Self::Balloon => true,
+            Self::Balloon | Self::VirtioMem => true,
             Self::Vcpus
             | Self::Cpulimit
             | Self::Dimm
@@ -102,6 +114,11 @@ impl Method {
         }
     }
 
+    /// Whether this method moves what `other` moves. virtio-mem includes the balloon.
+    pub fn includes(self, other: Self) -> bool {
+        self == other || self == Self::VirtioMem && other == Self::Balloon
+    }
+
     /// Whether the method plugs and unplugs DIMMs.
     pub fn plugs_dimms(self) -> bool {
         match self {
@@ -109,6 +126,7 @@ impl Method {
             Self::Vcpus
             | Self::Cpulimit
             | Self::Balloon
+            | Self::VirtioMem
             | Self::ContainerCpuLimit
             | Self::Limit
             | Self::Cores => false,
@@ -122,8 +140,10 @@ impl Method {
             Self::Cpulimit | Self::ContainerCpuLimit => {
                 own.cpulimit.map_or(Size::INFINITE, Size::from)
             }
-            Self::Balloon if own.most_memory() < own.memory => own.most_memory().into(),
-            Self::Balloon => Size::INFINITE,
+            Self::Balloon | Self::VirtioMem if own.most_memory() < own.memory => {
+                own.most_memory().into()
+            }
+            Self::Balloon | Self::VirtioMem => Size::INFINITE,
             Self::Dimm | Self::Limit => own.memory.into(),
         }
     }
@@ -134,7 +154,7 @@ impl Method {
         match self {
             Self::Vcpus => vcpus.into(),
             Self::Cpulimit => own.cpulimit.map_or(vcpus, |limit| limit.min(vcpus)).into(),
-            Self::Balloon | Self::Dimm => {
+            Self::Balloon | Self::Dimm | Self::VirtioMem => {
                 let balloon = own.balloon.filter(|balloon| *balloon > Mib::ZERO);
                 balloon.unwrap_or(own.memory).min(own.memory).into()
             }

@@ -39,6 +39,13 @@ pub struct MethodState {
 pub enum Stops {
     /// Every multiple of this size.
     Every(Size),
+    /// `size`, and every multiple of `grain` above or below it.
+    Around {
+        /// The step.
+        grain: Size,
+        /// One of the stops.
+        size: Size,
+    },
     /// Every multiple of `grain`, except those between `from` and `to`.
     WithGap {
         /// The step outside of the gap.
@@ -67,6 +74,9 @@ impl Stops {
     pub fn stop_at_least(&self, size: Size) -> Size {
         match self {
             Self::Every(grain) => *grain * (size / *grain - ROUNDING).ceil(),
+            Self::Around { grain, size: stop } => {
+                *stop + Self::Every(*grain).stop_at_least(size - *stop)
+            }
             Self::WithGap { grain, from, to } => match Self::Every(*grain).stop_at_least(size) {
                 stop if is_between(stop, *from, *to) => *to,
                 stop => stop,
@@ -83,6 +93,9 @@ impl Stops {
     pub fn stop_at_most(&self, size: Size) -> Size {
         match self {
             Self::Every(grain) => *grain * (size / *grain + ROUNDING).floor(),
+            Self::Around { grain, size: stop } => {
+                *stop + Self::Every(*grain).stop_at_most(size - *stop)
+            }
             Self::WithGap { grain, from, to } => match Self::Every(*grain).stop_at_most(size) {
                 stop if is_between(stop, *from, *to) => *from,
                 stop => stop,
@@ -98,7 +111,7 @@ impl Stops {
     /// The size of the next step up from `size`; infinite at the last stop.
     pub fn step_up(&self, size: Size) -> Size {
         match self {
-            Self::Every(grain) => *grain,
+            Self::Every(grain) | Self::Around { grain, .. } => *grain,
             Self::WithGap { grain, from, to } if is_between(size + *grain, *from, *to) => {
                 *to - size
             }
@@ -110,7 +123,7 @@ impl Stops {
     /// The size of the next step down from `size`; infinite at the first stop.
     pub fn step_down(&self, size: Size) -> Size {
         match self {
-            Self::Every(grain) => *grain,
+            Self::Every(grain) | Self::Around { grain, .. } => *grain,
             Self::WithGap { grain, from, to } if is_between(size - *grain, *from, *to) => {
                 size - *from
             }
@@ -122,7 +135,7 @@ impl Stops {
     /// The smallest step at any size. Policies compare sizes by this step.
     pub fn finest_step(&self) -> Size {
         match self {
-            Self::Every(grain) | Self::WithGap { grain, .. } => *grain,
+            Self::Every(grain) | Self::Around { grain, .. } | Self::WithGap { grain, .. } => *grain,
             Self::At { totals, unusable } => {
                 let (totals, stop) = usable(totals, *unusable);
                 let steps = totals

@@ -30,6 +30,7 @@ impl CapabilityCause {
             | Self::NoDriver
             | Self::NoMemoryStatistics
             | Self::StartedWithoutSlots
+            | Self::VirtioMemConflict
             | Self::DriverSilent { .. }
             | Self::VcpusDiffer { .. }
             | Self::MemoryDiffers { .. }
@@ -82,7 +83,8 @@ impl VmSettings {
                 cpu == CpuMethod::Cpulimit
                     || (cpu == CpuMethod::Auto && configured.cpulimit.is_some())
             }
-            Method::Balloon => matches!(memory, MemoryMethod::Auto | MemoryMethod::Balloon),
+            Method::Balloon => memory.moves_balloon(),
+            Method::VirtioMem => matches!(memory, MemoryMethod::Auto | MemoryMethod::VirtioMem),
             Method::Dimm => matches!(memory, MemoryMethod::Auto | MemoryMethod::Dimm),
             Method::Limit => memory == MemoryMethod::Auto,
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Cores, GuestKind, GuestReach, Mib, Setting, Span, Start, VmId};
+use crate::{Cores, GuestKind, GuestReach, Mib, Setting, Span, Start, VirtioMemChange, VmId};
 
 /// For this many MiB of its ceiling, Linux loses one MiB of available memory: it keeps 64 bytes and some tables for each
 /// page, and reserves a 256th in its lower zones.
@@ -68,6 +68,9 @@ pub struct Prepared {
     /// The state of `deflate-on-oom`. It is never part of `set` or `command`, since `args` can hold secrets.
     #[serde(default)]
     pub deflate_on_oom: DeflateOnOom,
+    /// The change of the virtio-mem device in `args`, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub virtio_mem: Option<VirtioMemChange>,
     /// The lines for Terraform.
     #[serde(default)]
     pub terraform: TerraformLines,
@@ -79,7 +82,9 @@ pub struct Prepared {
 impl Prepared {
     /// Whether the command has, or had, anything to set.
     pub fn has_changes(&self) -> bool {
-        !self.set.is_empty() || self.deflate_on_oom == DeflateOnOom::Added
+        !self.set.is_empty()
+            || self.deflate_on_oom == DeflateOnOom::Added
+            || self.virtio_mem.is_some()
     }
 }
 

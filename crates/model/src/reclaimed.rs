@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Amount, Change, Method, Mib, Reason, VmId};
+use crate::{Amount, Change, Method, Mib, Reason, VirtioMemStep, VmId};
 
 /// The balloons of the node's VMs and the memory limits of its containers at one tick.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -24,6 +24,8 @@ pub struct Reclaimed {
     pub file_updates: Vec<(VmId, FileUpdate)>,
     /// The balloons that would take memory which the guest has come to need, each with the size that it keeps.
     pub outdated_shrinks: Vec<LiveSize>,
+    /// The work on virtio-mem devices beside the changes.
+    pub virtio_mem: Vec<(VmId, VirtioMemStep)>,
     /// The changes that return as much as the node has, if the agent stops now.
     pub at_stop: Vec<Change>,
 }
@@ -37,7 +39,7 @@ pub struct LiveSize {
     pub method: Method,
     /// The position of the method.
     pub size: Mib,
-    /// Whether the file is to get the size. It does not get reclaimed memory.
+    /// Whether the size is meant to last, unlike that of reclaimed memory. The file gets such a size, but never plugged memory.
     pub is_lasting: bool,
     /// For a scale-up, the size of a balloon that had not reached its last target at the decision.
     pub moving_at: Option<Mib>,
@@ -88,7 +90,8 @@ impl Reclaimed {
     /// The size that `change` sets without a command: each move of a balloon, and each scale-up of a container's memory.
     /// The shrink of a container is watched, and needs `pct`.
     pub fn live_size(&self, change: &Change) -> Option<LiveSize> {
-        let (Method::Balloon | Method::Limit, Amount::Memory(size)) = (change.method, change.to)
+        let (Method::Balloon | Method::VirtioMem | Method::Limit, Amount::Memory(size)) =
+            (change.method, change.to)
         else {
             return None;
         };

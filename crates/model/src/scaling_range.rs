@@ -72,6 +72,11 @@ pub enum Gap {
         /// The limit.
         limit: AmbiguousLimit,
     },
+    /// The running guest does not use the memory of its virtio-mem device.
+    UnusedVirtioMem {
+        /// The reason.
+        why: String,
+    },
     /// No preparation helps.
     Blocked {
         /// The obstacle.

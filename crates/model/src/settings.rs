@@ -283,14 +283,25 @@ pub enum CpuMethod {
 #[derive(strum::IntoStaticStr, strum::VariantArray)]
 #[strum(serialize_all = "lowercase")]
 pub enum MemoryMethod {
-    /// The balloon up to the ceiling, then DIMMs.
+    /// The methods that the VM has. A new preparation uses virtio-mem where it can.
     Auto,
-    /// The balloon only.
+    /// The balloon only, with a ceiling for growth.
     Balloon,
+    /// The balloon up to `memory`, and virtio-mem above it.
+    #[serde(rename = "virtio-mem")]
+    #[strum(serialize = "virtio-mem")]
+    VirtioMem,
     /// DIMMs only.
     Dimm,
     /// Memory is not changed.
     Off,
+}
+
+impl MemoryMethod {
+    /// Whether the agent may move the balloon.
+    pub fn moves_balloon(self) -> bool {
+        matches!(self, Self::Auto | Self::Balloon | Self::VirtioMem)
+    }
 }
 
 /// The least time between changes of one resource of one VM.

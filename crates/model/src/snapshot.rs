@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Amount, BudgetUse, ByHand, Candidate, Capabilities, ConfiguredOptions, Cores, GuestKind,
     HandOverGap, Hint, Membership, MemoryDemand, Method, MethodState, Mib, Moment, NodeName,
-    Percent, ProgramAnswer, Reading, Resource, UserLimits, VmId, VmName,
+    Percent, ProgramAnswer, Reading, Resource, UserLimits, VirtioMem, VmId, VmName,
 };
 
 /// The readings of one tick.
@@ -218,7 +218,9 @@ pub struct VmView {
 impl VmView {
     /// The state of `method`, if the guest has it.
     pub fn method(&self, method: Method) -> Option<&MethodState> {
-        self.methods.iter().find(|state| state.method == method)
+        self.methods
+            .iter()
+            .find(|state| state.method.includes(method))
     }
 
     /// VM or container.
@@ -336,10 +338,16 @@ pub struct RunningChange {
 pub struct MemoryView {
     /// `memory` of the active configuration: the upper end of the balloon.
     pub configured: Mib,
-    /// The most memory that QEMU gives the guest, including plugged DIMMs.
+    /// The most memory that QEMU gives the guest, including plugged DIMMs, but without virtio-mem.
     pub ceiling: Reading<Mib>,
     /// The balloon.
     pub balloon: Balloon,
+    /// The virtio-mem device, if the last answer of QEMU had one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub virtio_mem: Option<VirtioMem>,
+    /// The total memory in the guest's last statistics.
+    #[serde(skip)]
+    pub guest_total: Option<Mib>,
     /// The memory of the node that the VM occupies, without the file cache of the host.
     pub resident: Reading<Mib>,
     /// The memory that the guest and its QEMU have written to: resident, swapped out or merged with other guests. The
@@ -362,8 +370,7 @@ pub struct MemoryView {
     /// Whether the guest occupies all of its memory from the start: huge pages or a passed-through device. Huge pages
     /// are not part of `resident`.
     pub pinned: bool,
-    /// The memory of plugged DIMMs that the guest has not brought online; `None` until the guest has reported its
-    /// memory with these DIMMs.
+    /// The plugged memory that the guest has not brought online; `None` until the guest has reported its memory since the last plug.
     pub offline: Option<Mib>,
     /// The need of the guest.
     pub need: Reading<MemoryNeed>,
@@ -373,13 +380,32 @@ pub struct MemoryView {
 }
 
 impl MemoryView {
-    /// The memory that QEMU gives the guest now: what its balloon leaves, or all memory without a balloon. For a container, its limit.
-    pub fn allocated(&self) -> &Reading<Mib> {
-        if self.balloon.device {
+    /// The memory that QEMU gives the guest now: what its balloon leaves, or all memory without a balloon, and what virtio-mem has
+    /// added. For a container, its limit.
+    pub fn allocated(&self) -> Reading<Mib> {
+        let own = if self.balloon.device {
             &self.balloon.actual
         } else {
             &self.ceiling
-        }
+        };
+        own.as_ref().map(|size| *size + self.plugged_growth())
+    }
+
+    /// See [`VirtioMem::growth`].
+    pub fn plugged_growth(&self) -> Mib {
+        self.virtio_mem.map_or(Mib::ZERO, VirtioMem::growth)
+    }
+
+    /// The size that virtio-mem is asked to give the guest, if that is more than its balloon leaves.
+    pub fn requested_size(&self) -> Option<Mib> {
+        let growth = self.virtio_mem?.requested_growth();
+        (growth > Mib::ZERO).then_some(self.balloon.actual.get()? + growth)
+    }
+
+    /// Whether the balloon is known to hold nothing.
+    pub fn is_balloon_empty(&self) -> bool {
+        let sizes = self.balloon.actual.get().zip(self.ceiling.get());
+        sizes.is_some_and(|(actual, all)| actual >= all)
     }
 
     /// The part of `given` that the guest can use. `given` is the memory that QEMU gives it.

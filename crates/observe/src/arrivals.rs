@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{GuestKind, Mib, NodeName, VmId};
-use vm_autoscale_pve::VmConfig;
 use vm_autoscale_pve::cgroup::Cgroup;
+use vm_autoscale_pve::{VmConfig, nodes};
 
 use super::files::GuestEntry;
 use super::other_guests::unoccupied_memory;
@@ -46,6 +46,11 @@ impl Arrivals {
                     true => config.memory,
                     false => config.memory_given(),
                 };
+                // The file does not show what the VM has plugged.
+                let grown = config
+                    .virtio_mem
+                    .and_then(|_| nodes::reported_memory(layout, *vm));
+                let size = size.max(grown.unwrap_or_default());
                 let lacks = unoccupied_memory(used, config, config.is_pinned(), size);
                 arriving.push((*vm, lacks));
             }

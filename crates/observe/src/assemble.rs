@@ -73,10 +73,15 @@ impl Readings {
             let in_file = vm.configured_options.most_memory();
             if let Some(configured) = cluster.configured.get(id) {
                 vm.set_by_agent = methods_set_by_agent(vm, &cluster);
-                // The agent never changes `cores` of a VM, so the present value is the configured one.
-                let max_vcpus = vm.configured_options.max_vcpus;
+                // The agent never scales `cores` or `args` of a VM, so the present values are the configured ones.
+                let ConfiguredOptions {
+                    max_vcpus,
+                    virtio_mem,
+                    ..
+                } = vm.configured_options;
                 vm.configured_options = ConfiguredOptions {
                     max_vcpus,
+                    virtio_mem,
                     ..*configured
                 };
                 // With a pending `memory`, the ceiling of the balloon depends on the configured size. So does the time for which a

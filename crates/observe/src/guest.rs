@@ -162,7 +162,7 @@ impl StatsTracker {
         stats: &GuestStats,
         available: Mib,
     ) -> Result<(Mib, Mib), &'static str> {
-        let (has, dimms) = given;
+        let (has, dimms) = (given.0, given.1.map(as_dimms));
         self.has_shrunk |= self.given.is_some_and(|((had, _), _)| has < had);
         let since = match self.given {
             Some((known, since)) if known == given => since,
@@ -239,6 +239,7 @@ impl StatsTracker {
     /// memory with these DIMMs. A standard kernel of Debian 12 does not bring DIMMs online by itself
     /// (CONFIG_MEMORY_HOTPLUG_DEFAULT_ONLINE is not set).
     pub fn offline(&self, memory: MemorySize) -> Option<Mib> {
+        let memory = as_dimms(memory);
         if memory.plugged == Mib::ZERO {
             return Some(Mib::ZERO);
         }
@@ -306,6 +307,15 @@ impl StatsTracker {
             pressure,
         };
         self.pressure_events
+    }
+}
+
+/// `memory` with the growth by virtio-mem among its DIMMs. The guest can leave both offline.
+fn as_dimms(memory: MemorySize) -> MemorySize {
+    MemorySize {
+        plugged: memory.plugged + memory.growth(),
+        virtio_mem: None,
+        ..memory
     }
 }
 

@@ -11,10 +11,11 @@ use vm_autoscale_model::{
     Capabilities, Capability, CapabilityCause, ConfiguredOptions, GuestKind, Limits, Mib, Moment,
     NodeName, Power, Reading, Resource, VmId, VmName, VmSettings,
 };
-use vm_autoscale_pve::advice::{advise_running, growth_range};
+use vm_autoscale_pve::advice::{VirtioMemUse, advise_running, growth_range};
 use vm_autoscale_pve::ladder::DimmLimits;
 use vm_autoscale_pve::process::QemuProcess;
 use vm_autoscale_pve::qmp::{self, Answers, GuestStats};
+use vm_autoscale_pve::virtio_mem::Support;
 use vm_autoscale_pve::{
     Advice, Methods, Running, StartNode, StartNodes, TargetSize, VmConfig, advise, capabilities,
     container_capabilities, nodes, pmxcfs,
@@ -55,7 +56,7 @@ pub struct Inspection {
     /// The present need of the guest, or the reason why it is unknown.
     #[serde(skip)]
     pub need: Result<Mib, String>,
-    /// The memory that the balloon leaves to a running VM, if QEMU reports it.
+    /// See [`VmReadings::allocated`].
     #[serde(skip)]
     pub balloon: Option<Mib>,
     /// Remarks about the guest, as sentences.
@@ -211,10 +212,11 @@ pub async fn moved_balloon(layout: &Layout, vm: VmId, config: &VmConfig) -> Opti
     if config.container.is_some() || !config.has_balloon() {
         return None;
     }
-    let balloon = vm_autoscale_pve::qmp::query_balloon(&layout.qmp_socket(vm)).await;
+    let has = qmp::query_allocated(&layout.qmp_socket(vm)).await.ok()??;
     let size = config.memory_given();
-    Some(balloon.ok()??.actual)
-        .filter(|has| *has + Mib(1) < size || *has > size + Mib(1) && config.shares == Some(0))
+    let is_grown = has > size + Mib(1) && config.shares == Some(0)
+        || config.virtio_mem.is_some() && has > config.memory;
+    (has + Mib(1) < size || is_grown).then_some(has)
 }
 
 impl VmReadings {
@@ -266,9 +268,26 @@ impl VmReadings {
         matches!(stats, Some(Ok(Some(stats))) if stats.are_from_linux())
     }
 
-    /// The memory that the balloon leaves to the guest, if QEMU reports it.
-    pub fn balloon(&self) -> Option<Mib> {
-        Some(self.answered()?.balloon.as_ref().ok()?.as_ref()?.actual)
+    /// `config` with the system of the guest, if only its statistics show that.
+    pub fn with_known_system(&self, config: &VmConfig) -> VmConfig {
+        if self.reports_as_linux() {
+            config.as_linux()
+        } else {
+            config.clone()
+        }
+    }
+
+    /// The memory that the balloon leaves to the guest and that virtio-mem adds, if QEMU reports it.
+    pub fn allocated(&self) -> Option<Mib> {
+        self.answered()?.allocated().ok()?
+    }
+
+    /// The part of that memory which virtio-mem adds.
+    pub fn plugged_growth(&self) -> Mib {
+        let memory = self
+            .answered()
+            .and_then(|answers| answers.memory.as_ref().ok());
+        memory.map_or(Mib::ZERO, |memory| memory.growth())
     }
 
     /// The least size of the balloon for the guest with this `config`. It includes DIMMs that the guest has not brought
@@ -305,11 +324,7 @@ impl VmReadings {
             now: self.at,
             dimm_limits: places.here.limits,
         });
-        let known = if self.reports_as_linux() {
-            config.as_linux()
-        } else {
-            config.clone()
-        };
+        let known = self.with_known_system(&config);
         let next = known.next_as_configured(configured);
         let limits = Limits::widest(own, &next.configured_options());
         let wish = TargetSize {
@@ -328,7 +343,7 @@ impl VmReadings {
             runs.then_some((&known, configured)),
             places,
             wish,
-            Methods::wanted_by(own),
+            Methods::wanted_by(own, configured),
             has_device.then_some(&can.balloon),
         );
         Inspection {
@@ -341,7 +356,7 @@ impl VmReadings {
             pending: config.pending.clone(),
             hints: balloon_remarks(self.answered(), system, automatic),
             need: self.need(&config),
-            balloon: self.balloon(),
+            balloon: self.allocated(),
             readings: Some(self.clone()),
             config,
         }
@@ -359,10 +374,12 @@ fn advice(
     balloon: Option<&Capability>,
 ) -> Advice {
     let silence = balloon.and_then(Capability::obstacle);
+    let needs_driver = methods.ceiling || methods.virtio_mem == VirtioMemUse::Required;
     let silence =
-        silence.filter(|_| methods.ceiling && wish.memory > next.memory && !next.is_windows());
+        silence.filter(|_| needs_driver && wish.memory > next.memory && !next.is_windows());
     if silence.is_some() {
-        (methods.ceiling, methods.dimms) = (false, false);
+        (methods.ceiling, methods.dimms, methods.virtio_mem) =
+            (false, false, VirtioMemUse::Ignored);
     }
     let mut advice = match running {
         Some((config, configured)) => advise_running(config, configured, places, wish, methods),
@@ -435,6 +452,7 @@ pub fn start_nodes(layout: &Layout, fails_over: bool) -> Result<StartNodes, Stri
         .values()
         .map(|status| status.map(|status| status.memory_total));
     Ok(StartNodes {
+        virtio_mem: Support::default(),
         ceiling: None,
         memory: memory.fold(here, Ord::min),
         here: StartNode { cpus, limits },

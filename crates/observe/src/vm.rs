@@ -452,6 +452,8 @@ pub(super) fn unmeasured_view(
                 shares: config.shares,
                 actual: Reading::unknown(unknown),
             },
+            virtio_mem: None,
+            guest_total: None,
             resident: Reading::unknown(unknown),
             touched: Reading::unknown(unknown),
             peak: None,

@@ -1,16 +1,16 @@
 //! Applies the limits of a guest to its options and readings: what `prepare` would set, and how far the guest can scale.
 
-use vm_autoscale_cluster::SharedFiles;
+use vm_autoscale_cluster::{SharedFiles, virtio_mem_support};
 use vm_autoscale_model::{
-    Actor, Amount, ConfiguredOptions, Correction, CpuMethod, Gap, GrowthRange, GuestKind,
-    GuestReach, LastBoot, Limits, MemoryMethod, Method, Mode, Resource, Selection, UserLimits,
-    VmSettings,
+    Actor, Amount, ConfiguredOptions, Correction, CpuMethod, FailedPlug, Gap, GrowthRange,
+    GuestKind, GuestReach, LastBoot, Limits, MemoryMethod, Method, Mode, PlugFault, Resource,
+    Selection, UserLimits, VmSettings,
 };
 use vm_autoscale_observe::{Inspection, VmReadings};
 use vm_autoscale_preparation::{Change, Preparation, Ranges, SizeEdit};
 use vm_autoscale_pve::advice::resize::size_of;
 use vm_autoscale_pve::guest_agent::has_guest_agent;
-use vm_autoscale_pve::{Hotplug, VmConfig};
+use vm_autoscale_pve::{Hotplug, Methods, VmConfig};
 
 use crate::{Inputs, PrepareOrder, Refusal, automatic, ceiling, reach, writing};
 
@@ -24,6 +24,8 @@ pub(super) struct Advised {
     pub(super) ranges: Ranges,
     /// See [`ceiling::driver_obstacle`].
     driver_obstacle: Option<&'static str>,
+    /// The fault for which the advice gives virtio-mem up.
+    pub(super) given_up: Option<PlugFault>,
 }
 
 /// What the agent has to do by itself.
@@ -91,6 +93,9 @@ impl Assessment {
             config: &guest.config,
             configured: &guest.configured,
             is_for_next_start: false,
+            may_get_device: order.is_root
+                && !preparation.has_memory_ceiling()
+                && !preparation.has_given_up_virtio_mem(),
             base,
             deflates: order.deflate_on_oom || guest.config.next().deflate_on_oom == Some(true),
             next: ConfiguredOptions {
@@ -111,6 +116,22 @@ impl Assessment {
         let automatic = adviser.automatic(limits.clone(), &mut gaps)?;
 
         let own = &advised.own;
+        let failed_plug =
+            failed_plug(inputs)?.filter(|_| own.uses(Method::VirtioMem, &adviser.next));
+        if let Some(failed) = failed_plug.filter(|_| preparation.has_virtio_mem()) {
+            let why = failed.fault.to_string();
+            // Until the guest has booted, `auto` waits whether it needs a ceiling instead.
+            let waits =
+                own.memory.method == MemoryMethod::Auto && !failed.has_worked && !failed.has_booted;
+            gaps.push((
+                Resource::Memory,
+                if waits {
+                    Gap::Unknown { why }
+                } else {
+                    Gap::UnusedVirtioMem { why }
+                },
+            ));
+        }
         let admins = configured.with_admin_limits(limits.admin);
         let shrinks_always =
             |resource: &Resource| admins.shrinks_always(*resource, &adviser.next, &settings.ledger);
@@ -123,6 +144,7 @@ impl Assessment {
             onlines_vcpus: has_guest_agent(&guest.config) && own.guest_agent.onlines_vcpus(),
             shrinks_always: Resource::ALL.into_iter().filter(shrinks_always).collect(),
             automatic: gaps,
+            has_failed_plug: failed_plug.is_some(),
             is_ceiling_too_high: ceiling::is_too_high(inputs, &adviser.next)?,
         };
         Ok(Self {
@@ -142,6 +164,15 @@ impl Assessment {
     }
 }
 
+/// The reason why the running guest does not use its virtio-mem device, as far as the agent has seen.
+fn failed_plug<F>(inputs: &Inputs<'_, F>) -> Result<Option<FailedPlug>, Refusal> {
+    if inputs.guest.config.virtio_mem.is_none() {
+        return Ok(None);
+    }
+    let account = inputs.memory()?.as_ref().ok();
+    Ok(account.and_then(|account| account.failed_plugs.get(&inputs.guest.vm).copied()))
+}
+
 struct Adviser<'a, F> {
     inputs: &'a Inputs<'a, F>,
     preparation: &'a Preparation<'a>,
@@ -152,6 +183,8 @@ struct Adviser<'a, F> {
     configured: &'a ConfiguredOptions,
     /// Whether the VM has that configuration only at its next start, so that the running guest does not restrict the advice.
     is_for_next_start: bool,
+    /// Whether `memory.method: auto` may give the VM a virtio-mem device, as far as its past and the caller matter.
+    may_get_device: bool,
     /// The options to which percentages refer.
     base: ConfiguredOptions,
     /// The configured options at the next start.
@@ -183,6 +216,7 @@ impl<F: SharedFiles> Adviser<'_, F> {
                 found,
                 ranges: Ranges::new(),
                 driver_obstacle: None,
+                given_up: None,
             });
         }
         let is_left_out = |resource| {
@@ -201,10 +235,29 @@ impl<F: SharedFiles> Adviser<'_, F> {
             ..readings.clone()
         });
         let maximum = Limits::widest(&wanted, &self.next).memory_max;
+        let (mut places, mut driver_obstacle) = (places.clone(), None);
+        if maximum > self.next.memory || wanted.memory.method == MemoryMethod::VirtioMem {
+            let bits = places.here.limits.address_bits;
+            places.virtio_mem = virtio_mem_support(self.inputs.files, &guest.node, bits, guest.at)
+                .map_err(|why| why.to_string())?;
+        }
+        let configured = ConfiguredOptions {
+            before_prepare: self.base.before_prepare,
+            ..*self.configured
+        };
+        places.virtio_mem.is_default &= self.may_get_device;
+        let given_up = self.lasting_plug_fault(&wanted)?;
+        if given_up.is_some() {
+            wanted.memory.method = MemoryMethod::Balloon;
+        }
+        let next = readings
+            .with_known_system(&config)
+            .next_as_configured(&configured);
+        let plugs = Methods::wanted_by(&wanted, &configured).choose_virtio_mem(&next, &places);
         let raises_ceiling = wanted.uses(Method::Balloon, &self.next)
+            && !plugs
             && maximum > self.next.memory
             && !config.is_windows();
-        let (mut places, mut driver_obstacle) = (places.clone(), None);
         if raises_ceiling {
             places.ceiling = ceiling::limit(self.inputs, &self.next, maximum, self.deflates)?;
             driver_obstacle = ceiling::driver_obstacle(self.inputs)?
@@ -217,7 +270,7 @@ impl<F: SharedFiles> Adviser<'_, F> {
             guest.vm,
             config,
             &wanted,
-            self.configured,
+            &configured,
             &places,
         );
         if let Some(why) = driver_obstacle {
@@ -230,13 +283,22 @@ impl<F: SharedFiles> Adviser<'_, F> {
         } else {
             None
         };
-        let ranges = automatic::ranges(&wanted, &self.next, &found.advice, lowered);
+        let ranges = automatic::ranges(&wanted, &self.next, &found.advice, plugs, lowered);
         Ok(Advised {
             own,
             found,
             ranges,
             driver_obstacle,
+            given_up,
         })
+    }
+
+    /// The reason why `auto` among the settings `own` gives up the VM's virtio-mem device: it has never worked.
+    fn lasting_plug_fault(&self, own: &VmSettings) -> Result<Option<PlugFault>, Refusal> {
+        let failed = failed_plug(self.inputs)?.filter(|it| it.has_booted && !it.has_worked);
+        Ok(failed
+            .map(|it| it.fault)
+            .filter(|_| own.memory.method == MemoryMethod::Auto))
     }
 
     /// Whether the VM cannot scale `resource` yet, and no limit asks for that.
@@ -326,7 +388,7 @@ impl<F: SharedFiles> Adviser<'_, F> {
     }
 
     /// The resources that the agent has to prepare: with `prepare: true` those with new limits, and always a lowered ceiling that may
-    /// fit now. Adds those that lack options to `gaps`.
+    /// fit now, or one that replaces virtio-mem. Adds those that lack options to `gaps`.
     fn due(
         &self,
         limits: &UserLimits,
@@ -337,7 +399,9 @@ impl<F: SharedFiles> Adviser<'_, F> {
         let lowered = |resource| recorded.get(&resource)?.lowered.as_ref();
         let has_new_boot = lowered(Resource::Memory)
             .map_or(Ok(false), |boots| ceiling::has_new_boot(self.inputs, boots))?;
-        if !self.settings.prepare && !has_new_boot {
+        let gives_up =
+            self.preparation.has_virtio_mem() && self.lasting_plug_fault(self.settings)?.is_some();
+        if !self.settings.prepare && !has_new_boot && !gives_up {
             return Ok(Vec::new());
         }
         let all = self.advise(limits, true, &Resource::ALL)?;
@@ -352,7 +416,7 @@ impl<F: SharedFiles> Adviser<'_, F> {
             return Ok(Vec::new());
         }
         let mut due = if self.settings.prepare {
-            automatic::due(&all.ranges, &recorded)
+            automatic::due(&all.ranges, &recorded, self.settings)
         } else {
             Vec::new()
         };
@@ -360,8 +424,11 @@ impl<F: SharedFiles> Adviser<'_, F> {
             .ranges
             .get(&Resource::Memory)
             .zip(recorded.get(&Resource::Memory));
-        if has_new_boot
-            && memory.is_some_and(|(wanted, done)| automatic::has_same_limits(wanted, done))
+        if gives_up
+            || has_new_boot
+                && memory.is_some_and(|(wanted, done)| {
+                    automatic::has_same_limits(wanted, done, self.settings)
+                })
         {
             due.push(Resource::Memory);
         }
@@ -406,15 +473,14 @@ impl<F: SharedFiles> Adviser<'_, F> {
                 config: &config,
                 configured: &options,
                 is_for_next_start: true,
+                may_get_device: false,
                 base: options,
                 next: options,
                 ..*self
             };
             let advised = plain.advise(limits, true, &[resource])?;
             let fits = !self.squeezes(&edit)?;
-            let change = self
-                .preparation
-                .follow(&edit, &advised.found.advice.settings(), fits);
+            let change = self.preparation.follow(&edit, &advised.found.advice, fits);
             let change = Box::new(change.for_ranges(advised.ranges));
             let (from, to) = (edit.from, edit.to);
             let correction = Correction::Resized { from, to };

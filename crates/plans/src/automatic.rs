@@ -15,11 +15,13 @@ use vm_autoscale_pve::advice::resize::size_of;
 
 use crate::reach::top;
 
-/// The record for following `advice` in a VM with the settings `own` and the options `next`. See [`PreparedRange::lowered`].
+/// The record for following `advice` in a VM with the settings `own` and the options `next`. It `plugs` if it grows through virtio-mem.
+/// See [`PreparedRange::lowered`].
 pub(super) fn ranges(
     own: &VmSettings,
     next: &ConfiguredOptions,
     advice: &Advice,
+    plugs: bool,
     lowered: Option<BTreeMap<VmId, LastBoot>>,
 ) -> Ranges {
     let cpu = match own.cpu.method {
@@ -30,7 +32,10 @@ pub(super) fn ranges(
     let memory = match own.memory.method {
         MemoryMethod::Off => None,
         MemoryMethod::Dimm => Some(Method::Dimm),
-        MemoryMethod::Auto | MemoryMethod::Balloon => Some(Method::Balloon),
+        _ if plugs => Some(Method::VirtioMem),
+        MemoryMethod::Auto | MemoryMethod::Balloon | MemoryMethod::VirtioMem => {
+            Some(Method::Balloon)
+        }
     };
     let range = |method: Method| {
         let resource = method.resource();
@@ -49,9 +54,9 @@ pub(super) fn ranges(
 }
 
 /// The resources whose `wanted` range is not the `recorded` one, or whose obstacle has gone since.
-pub(super) fn due(wanted: &Ranges, recorded: &Ranges) -> Vec<Resource> {
+pub(super) fn due(wanted: &Ranges, recorded: &Ranges, own: &VmSettings) -> Vec<Resource> {
     let is_done = |wanted: &PreparedRange, done: &PreparedRange| {
-        has_same_limits(wanted, done) && (wanted.was_blocked || !done.was_blocked)
+        has_same_limits(wanted, done, own) && (wanted.was_blocked || !done.was_blocked)
     };
     let open = wanted.iter().filter(|(resource, wanted)| {
         !recorded
@@ -61,7 +66,14 @@ pub(super) fn due(wanted: &Ranges, recorded: &Ranges) -> Vec<Resource> {
     open.map(|(resource, _)| *resource).collect()
 }
 
-/// Whether the two records are for the same limits.
-pub(super) fn has_same_limits(one: &PreparedRange, other: &PreparedRange) -> bool {
-    (one.min, one.max, one.method) == (other.min, other.max, other.method)
+/// Whether the two records are for the same limits. That `auto` among the settings `own` has come to prefer virtio-mem is no new limit.
+pub(super) fn has_same_limits(
+    wanted: &PreparedRange,
+    done: &PreparedRange,
+    own: &VmSettings,
+) -> bool {
+    let is_new_default =
+        own.memory.method == MemoryMethod::Auto && wanted.method.includes(done.method);
+    (wanted.min, wanted.max) == (done.min, done.max)
+        && (wanted.method == done.method || is_new_default)
 }

@@ -5,10 +5,10 @@ use vm_autoscale_cluster::SharedFiles;
 use vm_autoscale_model::present::{ADD_UDEV_RULE, CPU_LIMIT_COSTS, cpu_limit_offer};
 use vm_autoscale_model::{
     AdminLimits, Correction, CpuMethod, DeflateOnOom, GrowthRange, GuestKind, Prepared, Resource,
-    Start, VmId, VmSettings,
+    Start, VirtioMemChange, VmId, VmSettings,
 };
 use vm_autoscale_preparation::Change;
-use vm_autoscale_pve::advice::{deflation, terraform};
+use vm_autoscale_pve::advice::{DeviceChange, deflation, terraform};
 use vm_autoscale_pve::guest_agent::has_guest_agent;
 use vm_autoscale_pve::{Advice, Hotplug, VmConfig, read_notes, set_command};
 
@@ -26,6 +26,8 @@ pub struct PrepareOrder {
     pub only_needed: bool,
     /// Limits of `manage` that are not stored, for a preview.
     pub limits: AdminLimits,
+    /// Whether the caller may change `args`, which Proxmox VE allows only to root. Others get a ceiling instead of virtio-mem.
+    pub is_root: bool,
 }
 
 impl PrepareOrder {
@@ -36,6 +38,7 @@ impl PrepareOrder {
             deflate_on_oom: false,
             only_needed: true,
             limits: AdminLimits::default(),
+            is_root: true,
         }
     }
 }
@@ -142,6 +145,7 @@ impl Prepare {
             _ => return Ok(Plan::last([])),
         }
         let ranges = std::mem::take(&mut assessment.advised.ranges);
+        let given_up = assessment.advised.given_up;
         let (mut prepared, change) = advise(inputs, assessment, self.order)?;
         let obstacle = balloon_obstacle(inputs, &change)?;
         if self.phase == Phase::Show {
@@ -152,6 +156,17 @@ impl Prepare {
         if let Some(why) = obstacle {
             return Err(Refusal::Conflict(why));
         }
+        if change.virtio_mem.is_some() && !self.order.is_root {
+            return Err(Refusal::OnlyRoot);
+        }
+        let given_up = given_up.filter(|_| change.virtio_mem == Some(DeviceChange::Remove));
+        let change = if given_up.is_some() {
+            change.giving_up_virtio_mem()
+        } else {
+            change
+        };
+        self.corrections
+            .extend(given_up.map(Correction::WithoutVirtioMem));
         // A stopped VM gets memory hotplug at once, so its file does not reveal that the guest has never booted with it.
         let hotplug = prepared.set.iter().find(|it| it.option == "hotplug");
         let adds_dimms = hotplug.is_some_and(|it| it.value.contains("memory"))
@@ -230,7 +245,7 @@ fn advise(
     let deflate_on_oom = offer_deflation(&mut next, &mut advice, order.deflate_on_oom, is_too_high);
 
     let preparation = guest.preparation(files)?;
-    let change = preparation.prepare(&advice.settings(), deflate_on_oom == DeflateOnOom::Added);
+    let change = preparation.prepare(&advice, deflate_on_oom == DeflateOnOom::Added);
     // A size that the agent has set can stay in the file. Then only the baseline gets the new value.
     let values = change.differences(&guest.lines);
     (advice.lines).retain(|line| values.contains_key(&line.setting.option));
@@ -252,6 +267,10 @@ fn advise(
             .collect(),
         reach,
         deflate_on_oom,
+        virtio_mem: advice.virtio_mem.map(|change| match change {
+            DeviceChange::Set(_) => VirtioMemChange::Added,
+            DeviceChange::Remove => VirtioMemChange::Removed,
+        }),
         terraform: terraform::lines(&next, &notes),
         ..unchanged(vm, config)
     };
@@ -354,6 +373,7 @@ fn unchanged(vmid: VmId, config: &VmConfig) -> Prepared {
         growth: GrowthRange::default(),
         reach: Default::default(),
         deflate_on_oom: DeflateOnOom::Unavailable,
+        virtio_mem: None,
         terraform: Default::default(),
         undone: None,
     }

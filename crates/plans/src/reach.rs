@@ -29,6 +29,8 @@ pub(super) struct Guest<'a> {
     pub(super) automatic: Vec<(Resource, Gap)>,
     /// See [`crate::ceiling::is_too_high`].
     pub(super) is_ceiling_too_high: bool,
+    /// Whether the running guest does not use the memory of its virtio-mem device.
+    pub(super) has_failed_plug: bool,
 }
 
 /// The most of `resource` in `growth`.
@@ -158,6 +160,7 @@ impl Guest<'_> {
                 Method::Vcpus | Method::Cores if self.has_fixed_cpu_limit() => size,
                 Method::Vcpus => config.useful_vcpus().min(config.next().max_vcpus()).into(),
                 Method::Balloon => config.next().memory.as_f64(),
+                Method::VirtioMem if self.has_failed_plug => size,
                 _ => f64::INFINITY,
             };
             Some(most.value().min(cap))
@@ -177,7 +180,7 @@ impl Guest<'_> {
     fn shrinks(&self, resource: Resource) -> bool {
         let always = self.shrinks_always.contains(&resource);
         let is_allowed = |method: Method| match method {
-            Method::Balloon => true,
+            Method::Balloon | Method::VirtioMem => true,
             Method::Dimm => self.own.memory.unplug,
             Method::Cpulimit | Method::ContainerCpuLimit => {
                 always && self.next.unprepared().cpulimit.is_none()
@@ -237,7 +240,9 @@ impl Guest<'_> {
                 | Gap::AmbiguousLimit { .. }
                 | Gap::CeilingTooHigh,
             ) => true,
-            Some(Gap::NotPrepared { .. } | Gap::PreparationDue) => lacks,
+            Some(Gap::NotPrepared { .. } | Gap::PreparationDue | Gap::UnusedVirtioMem { .. }) => {
+                lacks
+            }
             Some(Gap::FixedCores) => lacks && self.has_own_limits,
             // A percentage in a profile asks only for what each guest can do.
             Some(Gap::Blocked { .. } | Gap::NeedsCpuLimit) => {
@@ -314,6 +319,8 @@ impl Guest<'_> {
                 Resource::Memory => {
                     adds(Hotplug::Memory)
                         || next.memory > now.memory
+                        || next.configured_options().virtio_mem
+                            > now.configured_options().virtio_mem
                         || next.has_balloon() && !now.has_balloon()
                 }
             }

@@ -146,7 +146,7 @@ impl Release {
             let unknown = format!("it is unknown whether the VM has its configured {size} ({why})");
             return Err(format!("{unknown}; --force does not check that").into());
         }
-        Ok(readings.balloon().is_some_and(|has| has + Mib(1) < size))
+        Ok(readings.allocated().is_some_and(|has| has + Mib(1) < size))
     }
 
     /// Plugs DIMMs first, because Proxmox VE refuses a balloon above the memory.
@@ -199,12 +199,19 @@ impl Release {
         // The file need not show the size: memory can be reclaimed, the guest can have deflated its balloon, and a lock delays the update
         // after a scale-up. A guest that reboots has all its memory, but its balloon still has the old target.
         if let Some((size, has)) = released_size(guest)
-            .zip(readings.balloon())
+            .zip(readings.allocated())
             .filter(|_| !stays_grown)
         {
+            let is_plugged = readings.plugged_growth() > Mib::ZERO;
+            // pvestatd decides about the balloon of an auto-ballooned VM, but unplugs nothing.
+            let size = if is_plugged && configured.shares != Some(0) {
+                config.memory
+            } else {
+                size
+            };
             let has_more = has > size + Mib(1)
-                && configured.shares == Some(0)
-                && config.memory == configured.memory;
+                && (is_plugged
+                    || configured.shares == Some(0) && config.memory == configured.memory);
             let needs = least.filter(|least| has_more && *least > size);
             self.released
                 .warn(needs.map(|needs| ReleaseWarning::BalloonNeeded {
@@ -356,7 +363,7 @@ fn has_lower_target<F>(inputs: &Inputs<'_, F>, size: Mib) -> Result<bool, Refusa
     }
     let readings = inputs.vm()?;
     let may_move = |has: Mib| has > size + Mib(1) || has >= size && readings.need(config).is_err();
-    if !readings.balloon().is_some_and(may_move) {
+    if !readings.allocated().is_some_and(may_move) {
         return Ok(false);
     }
     let account = inputs.memory()?.as_ref().ok();
@@ -372,7 +379,7 @@ fn has_lower_target<F>(inputs: &Inputs<'_, F>, size: Mib) -> Result<bool, Refusa
 fn least_balloon(guest: &OwnedConfig, readings: &VmReadings) -> Result<Option<Mib>, Refusal> {
     let need = readings.need(&guest.config).ok();
     // The need does not matter if the configured balloon is at least as large as the present one.
-    let kept = (readings.balloon()).filter(|has| guest.configured.balloon >= Some(*has));
+    let kept = (readings.allocated()).filter(|has| guest.configured.balloon >= Some(*has));
     let least =
         kept.or(need.map(|need| need + pressure_margin(need, guest.configured.most_memory())));
     if readings.runs() && least.is_none() && takes_memory(&guest.config, &guest.configured) {

@@ -38,6 +38,7 @@ fn places() -> StartNodes {
         limits: Default::default(),
     };
     StartNodes {
+        virtio_mem: Default::default(),
         ceiling: None,
         here,
         others: Vec::new(),
@@ -122,6 +123,7 @@ impl Node {
                 ..GuestStats::default()
             })),
             memory: Ok(MemorySize {
+                virtio_mem: None,
                 base: memory,
                 plugged: Mib::ZERO,
             }),
@@ -192,6 +194,7 @@ fn prepare_for_12_gib() -> Prepare {
         max: Some(Bound::Size(Mib(12288))),
     });
     let order = PrepareOrder {
+        is_root: true,
         vm: vm(),
         deflate_on_oom: false,
         only_needed: false,

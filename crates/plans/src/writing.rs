@@ -74,7 +74,7 @@ pub(crate) fn repair(
     if found.repairs.contains(&Repair::Shares)
         && guest.config.auto_ballooning().can_lower()
         && need_fits(inputs, size)?
-        && inputs.vm()?.balloon() > Some(size)
+        && inputs.vm()?.allocated() > Some(size)
     {
         let stays = "the VM keeps the memory that auto-ballooning gave it";
         (plan.steps).push(Step::Optional(Box::new(Step::LowerBalloon(size)), stays));

@@ -13,8 +13,9 @@ use crate::record::{Edition, History, Intent, Record, Written};
 use crate::state::{Origin, State};
 use crate::{Preparation, Ranges, is_of, legacy};
 use vm_autoscale_model::{Amount, Cores, GuestKind, Mib, Resource, Setting, SizeOption, SizeValue};
-use vm_autoscale_pve::advice::{deflation, resize as rules};
+use vm_autoscale_pve::advice::{DeviceChange, deflation, resize as rules};
 use vm_autoscale_pve::config_file::ConfigLines;
+use vm_autoscale_pve::virtio_mem::Device;
 use vm_autoscale_pve::{VmConfig, start_rules};
 
 /// What a new edition does to a running VM.
@@ -40,6 +41,8 @@ pub struct Change {
     pub(crate) others: BTreeMap<String, Option<String>>,
     /// Whether to add `deflate-on-oom` to `args`, or to remove it.
     pub(crate) deflation: Option<bool>,
+    /// The change of the virtio-mem device in `args`.
+    pub virtio_mem: Option<DeviceChange>,
     /// The new record, still without the editions of the targets.
     pub(crate) record: Record,
     /// The pending values that `qm set` must apply to the running VM afterwards.
@@ -91,6 +94,13 @@ impl Change {
     #[must_use]
     pub fn for_ranges(mut self, ranges: Ranges) -> Self {
         self.record.ranges.extend(ranges);
+        self
+    }
+
+    /// Stores that virtio-mem has never worked in the guest.
+    #[must_use]
+    pub fn giving_up_virtio_mem(mut self) -> Self {
+        self.record.has_given_up_virtio_mem = true;
         self
     }
 
@@ -365,6 +375,7 @@ impl Preparation<'_> {
         if file.is_vm() {
             configured.cores = None;
             configured.max_vcpus = config.max_vcpus();
+            configured.virtio_mem = config.configured_options().virtio_mem;
         }
 
         let after = GuestFile {
@@ -408,6 +419,13 @@ impl Preparation<'_> {
             let rest = deflation::removed_from(args?)?;
             Some((!rest.is_empty()).then_some(rest))
         });
+        let with_device = change.virtio_mem.map(|change| {
+            let earlier = args
+                .as_ref()
+                .map_or(lines.at_next_start("args"), Option::as_deref);
+            Device::replaced_in(earlier, change.device())
+        });
+        let args = with_device.or(args);
         let now = change.targets.iter().flat_map(|target| &target.now);
         for (option, value) in now.filter(|_| runs) {
             lines.set_now(option.name(), value.as_deref());

@@ -8,7 +8,8 @@ use crate::state::{Edit, EditKind, State};
 use vm_autoscale_model::{
     Amount, ConfiguredOptions, LastBoot, Mib, Resource, Setting, SizeOption, Undone, VmId,
 };
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_pve::advice::DeviceChange;
+use vm_autoscale_pve::{Advice, VmConfig};
 
 /// A size that an admin has set in a prepared VM.
 #[derive(Debug, Clone)]
@@ -29,12 +30,24 @@ pub struct SizeEdit {
 }
 
 impl Preparation<'_> {
-    /// The change that gives the VM `settings`, and `deflate-on-oom` if it `deflates`. A running VM keeps its size.
-    pub fn prepare(&self, settings: &[Setting], deflates: bool) -> Change {
-        let mut change = self.no_change();
+    /// The change that follows `advice`, and adds `deflate-on-oom` if it `deflates`. A running VM keeps its size.
+    pub fn prepare(&self, advice: &Advice, deflates: bool) -> Change {
+        let (mut change, settings) = (self.no_change(), &advice.settings());
+        change.virtio_mem = advice.virtio_mem;
         for resource in Resource::ALL {
             let is_set = |option: SizeOption| settings.iter().any(|it| it.option == option.name());
-            if options(resource).into_iter().any(is_set) {
+            if resource == Resource::Memory && advice.plain_memory.is_some() {
+                let now = self.state(resource).edition();
+                let plain = now.size.map_or_else(
+                    || now.plain.clone(),
+                    |size| self.file.resized(&now.plain, size),
+                );
+                self.set(
+                    &mut change,
+                    self.prepared_like(now, plain, settings),
+                    Timing::Pending,
+                );
+            } else if options(resource).into_iter().any(is_set) {
                 let now = self.state(resource).edition();
                 let written = with_settings(&now.written, settings);
                 let edition = Edition {
@@ -113,16 +126,12 @@ impl Preparation<'_> {
         self.change_to(edit.as_is.clone(), Timing::Restore)
     }
 
-    /// The change that makes an edit the configured size, and prepares the VM for it with `settings`.
+    /// The change that makes an edit the configured size, and prepares the VM for it by `advice`.
     ///
     /// An edit that waits for a power cycle leaves the running VM as it was, as in a plain VM. So does a smaller `balloon`, unless the
     /// guest's need `fits` it.
-    pub fn follow(
-        &self,
-        SizeEdit { edit, .. }: &SizeEdit,
-        settings: &[Setting],
-        fits: bool,
-    ) -> Change {
+    pub fn follow(&self, SizeEdit { edit, .. }: &SizeEdit, advice: &Advice, fits: bool) -> Change {
+        let settings = &advice.settings();
         let edition = self.prepared_like(&edit.base, edit.as_size.plain.clone(), settings);
         let [top, holder, _] = options(edition.resource());
         let waits = edit.kind != EditKind::Holder && self.file.is_pending(top)
@@ -133,6 +142,7 @@ impl Preparation<'_> {
             Timing::Raise
         };
         let mut change = self.change_to(edition, timing);
+        change.virtio_mem = advice.virtio_mem;
         self.add_features(&mut change, settings);
         change
     }
@@ -171,8 +181,14 @@ impl Preparation<'_> {
                 undone.kept.push(name.clone());
             }
         }
+        if self.has_virtio_mem() {
+            change.virtio_mem = Some(DeviceChange::Remove);
+            undone.restored.push("args".to_owned());
+        }
+        change.record.has_given_up_virtio_mem = false;
         change.record.is_undone |= !undone.restored.is_empty();
         undone.restored.sort();
+        undone.restored.dedup();
         undone.kept.sort();
         (change, undone)
     }

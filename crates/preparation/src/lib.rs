@@ -7,7 +7,9 @@
 //! that state. A command, an edit and a repair differ only in the edition that they want, and one writer turns the difference into
 //! a [`Change`].
 //!
-//! Only our record and our line in the notes are evidence. A VM that merely has the values of a prepared one is plain, because a
+//! A virtio-mem device needs no edition, because it replaces no value of the admin.
+//!
+//! Only our record, our line in the notes and our device in `args` are evidence. A VM that merely has the values of a prepared one is plain, because a
 //! fleet from one template has many such likenesses.
 
 mod change;
@@ -122,6 +124,17 @@ impl<'a> Preparation<'a> {
     pub fn is_prepared(&self) -> bool {
         Resource::ALL.iter().any(|it| self.state(*it).is_prepared())
             || self.features().next().is_some()
+            || self.has_virtio_mem()
+    }
+
+    /// Whether the VM has our virtio-mem device at its next start.
+    pub fn has_virtio_mem(&self) -> bool {
+        self.file.config.next().virtio_mem.is_some()
+    }
+
+    /// Whether virtio-mem was given up, because it has never worked in the guest.
+    pub fn has_given_up_virtio_mem(&self) -> bool {
+        self.record.has_given_up_virtio_mem
     }
 
     /// Whether `prepare` has given the VM a `memory` that only its balloon keeps from it at its next start.
@@ -155,7 +168,9 @@ impl<'a> Preparation<'a> {
                     .iter()
                     .any(|it| is_of_edition(self.state(*it)))
                 || self.features().any(|(feature, _)| feature == name)
-                || name == "args" && self.deflates())
+                || name == "args"
+                    && (self.deflates()
+                        || self.file.config.virtio_mem != self.file.config.next().virtio_mem))
     }
 
     /// Whether a value of `prepare`, `rightsize`, an undo or a repair waits for a power cycle.

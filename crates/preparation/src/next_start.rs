@@ -11,7 +11,8 @@ use crate::file::{agree, are_same, number, top};
 use crate::record::Edition;
 use crate::state::{Origin, Source, State};
 use vm_autoscale_model::{Mib, Resource, SizeOption, VmId};
-use vm_autoscale_pve::{Hotplug, VmConfig, start_rules};
+use vm_autoscale_pve::advice::DeviceChange;
+use vm_autoscale_pve::{Hotplug, VmConfig, start_rules, virtio_mem};
 
 /// The result of the check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -35,6 +36,8 @@ pub enum Repair {
     Squeezed,
     /// Another tool has put the size of this resource back, and our other options must go too.
     TakenBack(Resource),
+    /// This option does not go with our virtio-mem device, which is taken out.
+    VirtioMem(virtio_mem::Conflict),
     /// The record or the file lags behind a power cycle, a rollback or a command of the agent. The admin need not know.
     Outdated,
 }
@@ -101,7 +104,8 @@ impl fmt::Display for Repair {
             Self::TakenBack(Resource::Memory) => {
                 "its memory is back at the configured size, but `shares: 0` of its preparation remains"
             }
-            Self::Outdated => "the record of its preparation is outdated",
+            Self::VirtioMem(conflict) => return write!(f, "{conflict}, so the device must be taken out of args"),
+Self::Outdated => "the record of its preparation is outdated",
         })
     }
 }
@@ -159,6 +163,11 @@ impl Preparation<'_> {
                 found.repairs.push(repair);
                 self.set(&mut change, edition.clone(), timing);
             }
+        }
+        let conflict = virtio_mem::conflict(self.file.config.next(), start_rules::ANY_NODE.limits);
+        if let Some(conflict) = conflict.filter(|_| self.has_virtio_mem()) {
+            found.repairs.push(Repair::VirtioMem(conflict));
+            change.virtio_mem = Some(DeviceChange::Remove);
         }
         if !self.file.config.template {
             let as_configured = self.file.config.next_as_configured(&self.file.configured);
@@ -258,6 +267,8 @@ impl Preparation<'_> {
             found.repairs.push(Repair::Vcpus(next.vcpus));
         }
         next.with_pending = None;
+        // A device that would prevent the start has its own repair.
+        next.virtio_mem = None;
         // A fault that comes only from the admin's own values is not the agent's concern.
         let has_part = self.is_prepared() || start_fault(as_configured).is_none();
         let fault = start_rules::refusal(&next).filter(|_| has_part);

@@ -33,6 +33,9 @@ pub struct Record {
     pub(crate) options: BTreeMap<String, PreparedOption>,
     /// Whether `prepare` added `deflate-on-oom` to `args`.
     pub(crate) deflate_on_oom: bool,
+    /// Whether the agent has taken a virtio-mem device out that never worked.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_given_up_virtio_mem: bool,
     /// Whether the last command was `prepare --undo`.
     #[serde(default)]
     pub(crate) is_undone: bool,

@@ -132,9 +132,9 @@ impl Preparation<'_> {
         let methods = Methods {
             vcpus: holder == SizeOption::Vcpus,
             cpu_limit: holder == SizeOption::Cpulimit,
-            dimms: false,
             balloon: holder == SizeOption::Balloon,
             ceiling: holder == SizeOption::Balloon,
+            ..Methods::NONE
         };
         // The first preparation has settled that the guest is Linux.
         let advice = advise(&file.with(&plain).as_linux(), &limits.places, wish, methods);

@@ -9,6 +9,7 @@ mod costs;
 pub mod deflation;
 pub mod resize;
 pub mod terraform;
+mod virtio_mem;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +19,8 @@ use super::capability::TargetSize;
 use super::config_file::{Hotplug, VmConfig};
 use super::ladder::{DimmLimits, Ladder};
 use super::start_rules::{Obstacle, StartNode, obstacles_of};
+use super::virtio_mem::Support;
+pub use virtio_mem::{DeviceChange, PlainMemory, VirtioMemUse};
 use vm_autoscale_model::{
     CapabilityCause, ConfiguredOptions, Cores, CpuMethod, GrowthRange, MemoryMethod, Method, Mib,
     Resource, Setting, Span, Start, VmSettings,
@@ -34,6 +37,8 @@ pub struct StartNodes {
     pub memory: Option<Mib>,
     /// The highest ceiling that this node can hold beside its other VMs; `None` if that was not checked.
     pub ceiling: Option<Mib>,
+    /// What all nodes of the cluster allow, since the VM can migrate to each of them.
+    pub virtio_mem: Support,
 }
 
 impl StartNodes {
@@ -48,6 +53,7 @@ impl StartNodes {
             others: Vec::new(),
             memory: None,
             ceiling: None,
+            virtio_mem: Support::default(),
         }
     }
 
@@ -125,6 +131,12 @@ pub struct Advice {
     /// Whether only [`StartNodes::ceiling`] keeps the memory below the wish.
     #[serde(skip)]
     pub is_ceiling_lowered: bool,
+    /// The change of the virtio-mem device. It is none of the `lines`, since `args` can hold secrets.
+    #[serde(skip)]
+    pub virtio_mem: Option<DeviceChange>,
+    /// The options that replace the VM's ceiling, before the `lines` apply.
+    #[serde(skip)]
+    pub plain_memory: Option<PlainMemory>,
     /// The effects that are unknown until they are tried, one sentence each.
     pub not_known: Vec<String>,
     /// The disadvantages of the advised options, one sentence each.
@@ -148,13 +160,12 @@ impl Advice {
 
     /// `config` with the advised options.
     pub fn applied_to(&self, config: &VmConfig) -> VmConfig {
-        config.with(
-            &self
-                .lines
-                .iter()
-                .map(|line| &line.setting)
-                .collect::<Vec<_>>(),
-        )
+        let settings = Vec::from_iter(self.lines.iter().map(|line| &line.setting));
+        let mut config = virtio_mem::without_ceiling(config, self.plain_memory).with(&settings);
+        config.virtio_mem = self
+            .virtio_mem
+            .map_or(config.virtio_mem, DeviceChange::device);
+        config
     }
 
     /// Notes that `what`, which would let `resource` grow further, is not advised.
@@ -195,12 +206,24 @@ pub struct Methods {
     pub balloon: bool,
     /// Memory above the balloon. With it, DIMMs count only in a VM that has memory hotplug already.
     pub ceiling: bool,
+    /// A virtio-mem device.
+    pub virtio_mem: VirtioMemUse,
+    /// The options without the ceiling that a required device replaces, if `prepare` has given the VM one.
+    pub plain_memory: Option<PlainMemory>,
 }
 
 impl Methods {
-    /// The methods that must be able to grow, according to the settings.
-    pub fn wanted_by(own: &VmSettings) -> Self {
+    /// The methods that must be able to grow, according to the settings, in a VM with the `configured` options.
+    pub fn wanted_by(own: &VmSettings, configured: &ConfiguredOptions) -> Self {
+        let is_required = own.memory.method == MemoryMethod::VirtioMem;
         Self {
+            virtio_mem: match own.memory.method {
+                MemoryMethod::Auto => VirtioMemUse::Preferred,
+                MemoryMethod::VirtioMem => VirtioMemUse::Required,
+                MemoryMethod::Balloon | MemoryMethod::Dimm => VirtioMemUse::Excluded,
+                MemoryMethod::Off => VirtioMemUse::Ignored,
+            },
+            plain_memory: configured.before_prepare.memory.filter(|_| is_required),
             vcpus: matches!(own.cpu.method, CpuMethod::Auto | CpuMethod::Vcpus),
             cpu_limit: own.cpu.method == CpuMethod::Cpulimit,
             dimms: matches!(own.memory.method, MemoryMethod::Auto | MemoryMethod::Dimm),
@@ -213,29 +236,30 @@ impl Methods {
         }
     }
 
+    /// No method.
+    pub const NONE: Self = Self {
+        vcpus: false,
+        cpu_limit: false,
+        dimms: false,
+        balloon: false,
+        ceiling: false,
+        virtio_mem: VirtioMemUse::Ignored,
+        plain_memory: None,
+    };
     /// Only vCPUs.
     pub(super) const VCPUS: Self = Self {
         vcpus: true,
-        cpu_limit: false,
-        dimms: false,
-        balloon: false,
-        ceiling: false,
+        ..Self::NONE
     };
     /// Only DIMMs.
     pub(super) const DIMMS: Self = Self {
-        vcpus: false,
-        cpu_limit: false,
         dimms: true,
-        balloon: false,
-        ceiling: false,
+        ..Self::NONE
     };
     /// Only the balloon.
     pub(super) const BALLOON: Self = Self {
-        vcpus: false,
-        cpu_limit: false,
-        dimms: false,
         balloon: true,
-        ceiling: false,
+        ..Self::NONE
     };
 }
 
@@ -328,6 +352,8 @@ impl<'a> Adviser<'a> {
         }
         self.advise_memory(wish, methods);
         if methods.balloon && !self.config.has_balloon() {
+            // The options that replace a ceiling all wait for the power cycle.
+            self.running.take_if(|_| self.advice.plain_memory.is_some());
             let step = balloon_step(&self.config);
             self.attempt("a balloon", None, step);
         }
@@ -337,6 +363,12 @@ impl<'a> Adviser<'a> {
 
     /// Where the balloon may serve, DIMMs are not advised: nothing shows whether the guest would bring them online.
     fn advise_memory(&mut self, wish: TargetSize, methods: Methods) {
+        if methods.choose_virtio_mem(&self.config, self.places) {
+            return self.advise_virtio_mem(wish, methods.plain_memory);
+        }
+        if methods.virtio_mem != VirtioMemUse::Ignored {
+            self.remove_virtio_mem();
+        }
         let had_dimms = self.config.hotplug.contains(&Hotplug::Memory);
         if methods.ceiling {
             let step = ceiling::ceiling_step(&self.config, self.places, wish);
@@ -457,9 +489,13 @@ pub fn growth_range(
         sizes.iter().copied().rfind(|size| *size <= wish.memory)
     });
     let by_balloon = methods.ceiling.then_some(config.memory.min(wish.memory));
+    let by_device = methods
+        .most_by_virtio_mem(config, places)
+        .map(|most| most.min(wish.memory));
     let most = by_dimms
         .flatten()
         .max(by_balloon)
+        .max(by_device)
         .map_or(size, |most| most.max(size));
     GrowthRange {
         cpu: Some(Span {

@@ -12,6 +12,7 @@ use super::advice::{Methods, StartNodes, advise};
 use super::config_file::{Hotplug, VmConfig};
 use super::ladder::{DimmLimits, Ladder};
 use super::qmp::Answers;
+use super::virtio_mem;
 use vm_autoscale_model::{
     Amount, Capabilities, Capability, CapabilityCause, Cores, Mib, Moment, Setting,
 };
@@ -57,6 +58,7 @@ pub fn capabilities(
     };
     let ladder = Ladder::on_node(config, running.dimm_limits).including(config.memory);
     let (dimm, sizes) = dimm(config, &running, &ladder, wish);
+    let balloon = balloon(config, &running, wish);
     Capabilities {
         vcpus: vcpus(config, &running, wish),
         cpulimit: Capability::Now {
@@ -64,7 +66,8 @@ pub fn capabilities(
             most: Amount::vcpus(running.vcpus.unwrap_or(config.plugged_vcpus())),
             shrinks: true,
         },
-        balloon: balloon(config, &running, wish),
+        virtio_mem: virtio_mem(config, &running, &balloon),
+        balloon,
         dimm,
         sizes,
         disagreements: disagreements(config, &running),
@@ -150,6 +153,27 @@ fn balloon(config: &VmConfig, running: &Running<'_>, wish: TargetSize) -> Capabi
         },
         Err(why) => Capability::blocked_by(why.clone()),
     }
+}
+
+/// The capability of the virtio-mem device, if QEMU has one. The `balloon` reports the need, so it must work too.
+fn virtio_mem(
+    config: &VmConfig,
+    running: &Running<'_>,
+    balloon: &Capability,
+) -> Option<Capability> {
+    let memory = running.answers.ok()?.memory.as_ref().ok()?;
+    let device = memory.virtio_mem?;
+    if config.virtio_mem.is_none() || virtio_mem::conflict(config, running.dimm_limits).is_some() {
+        return Some(Capability::blocked_by(CapabilityCause::VirtioMemConflict));
+    }
+    Some(match balloon.obstacle() {
+        Some(why) => Capability::blocked_by(why.clone()),
+        None => Capability::Now {
+            least: Amount::Memory(memory.total()),
+            most: Amount::Memory(memory.total() + device.most),
+            shrinks: true,
+        },
+    })
 }
 
 /// The capability of DIMMs, and the memory sizes that they can reach.

@@ -18,6 +18,7 @@ pub use container::ContainerOptions;
 pub use lines::ConfigLines;
 pub(super) use value::cpu_count;
 
+use crate::virtio_mem::Device;
 use vm_autoscale_model::{Cores, Mib, Setting, VmName, sanitize};
 
 /// Options that determine the amount of CPU and memory of a VM.
@@ -115,8 +116,12 @@ pub struct VmConfig {
     /// The architecture (`arch`); `None` means that of the node.
     pub arch: Option<String>,
     /// Additional arguments for QEMU (`args`), sanitised and limited in length. They come last on the command line, so
-    /// they override earlier ones.
+    /// they override earlier ones. The words of our virtio-mem device are left out.
     pub args: Option<String>,
+    /// Our virtio-mem device in `args`.
+    pub virtio_mem: Option<Device>,
+    /// Whether the VM runs without KVM (`kvm: 0`).
+    pub is_emulated: bool,
     /// The CPU model, if set.
     pub cpu_model: Option<String>,
     /// Whether the CPU model is defined by the admin (`custom-…`). Its properties are in another file.
@@ -199,6 +204,8 @@ impl Default for VmConfig {
             machine: None,
             arch: None,
             args: None,
+            virtio_mem: None,
+            is_emulated: false,
             cpu_model: None,
             custom_cpu: false,
             affinity: None,
@@ -333,7 +340,12 @@ impl VmConfig {
                     .is_some_and(|m| m.starts_with("custom-"));
             }
             "arch" => self.arch = Some(value::word(text)?),
-            "args" => self.args = Some(sanitize(text, ARGS_MAX)),
+            "args" => {
+                let (device, rest) = Device::find(text).unzip();
+                self.args = Some(sanitize(rest.as_deref().unwrap_or(text), ARGS_MAX));
+                self.virtio_mem = device;
+            }
+            "kvm" => self.is_emulated = value::boolean(text) == Ok(false),
             "affinity" => self.affinity = Some(value::cpu_count(text)?),
             "amd-sev" | "intel-tdx" => self.confidential = true,
             "machine" => self.machine = value::machine(text),

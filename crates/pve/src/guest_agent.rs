@@ -113,7 +113,7 @@ impl GuestAgents {
     pub async fn memory_need(&self, vm: VmId) -> Result<Mib, GuestAgentError> {
         self.unless_silent(vm, async {
             let mut visit = self.begin_visit(vm).await?;
-            commands::memory_need(&mut visit.session, visit.config.memory).await
+            commands::memory_need(&mut visit.session, commands::most_memory(&visit.config)).await
         })
         .await
     }
@@ -130,6 +130,21 @@ impl GuestAgents {
         self.unless_silent(vm, async {
             let mut visit = self.begin_visit(vm).await?;
             commands::bring_online(&mut visit.session, resource, &visit.config).await
+        })
+        .await
+    }
+
+    /// Lets the guest bring plugged memory online by itself for the rest of its boot, and brings the present blocks online.
+    ///
+    /// # Errors
+    /// As [`Self::bring_online`].
+    pub async fn keep_memory_online(&self, vm: VmId) -> Result<(), GuestAgentError> {
+        self.unless_silent(vm, async {
+            let mut visit = self.begin_visit(vm).await?;
+            commands::keep_memory_online(&mut visit.session).await?;
+            commands::bring_online(&mut visit.session, Resource::Memory, &visit.config)
+                .await
+                .map(drop)
         })
         .await
     }

@@ -35,6 +35,7 @@ pub mod rrd;
 pub mod ssh;
 pub mod start_rules;
 mod trusted;
+pub mod virtio_mem;
 pub mod vmlist;
 
 pub use advice::{Advice, Methods, StartNodes, advise};

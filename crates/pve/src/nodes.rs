@@ -77,10 +77,7 @@ pub fn all_other_nodes(
 pub fn guest_power(statuses: &str, vm: VmId) -> Option<Power> {
     let id = vm.to_string();
     statuses.lines().find_map(|line| {
-        let mut fields = line.split(':');
-        let (family, name) = fields.next()?.split_once('/')?;
-        let is_guest = family == "pve2.3-vm" || family.starts_with("pve-vm-");
-        let status = fields.nth(2).filter(|_| is_guest && name == id)?;
+        let status = guest_fields(line, &id)?.nth(2)?;
         Some(match status {
             "running" => Power::Running,
             "stopped" => Power::Stopped,
@@ -109,6 +106,28 @@ pub(crate) fn parse(line: &str) -> Option<(NodeName, NodeStatus)> {
         memory_available: Mib::from_bytes(available.saturating_add(arc).min(total)),
     };
     Some((name.parse().ok()?, status))
+}
+
+/// The memory that the guest `vm` uses with its page cache, as its node has last reported it. Unlike `maxmem`, this includes virtio-mem
+/// (QemuServer.pm: vmstatus; pvestatd.pm: update_qemu_status).
+pub fn reported_memory(layout: &Layout, vm: VmId) -> Option<Mib> {
+    let (id, mut found) = (vm.to_string(), None);
+    let read = read_lines(&layout.rrd(), |line| match guest_fields(line, &id) {
+        Some(mut fields) => {
+            found = fields.nth(8).and_then(|bytes| bytes.parse().ok());
+            ControlFlow::Break(())
+        }
+        None => ControlFlow::Continue(()),
+    });
+    read.ok().and(found).map(Mib::from_bytes)
+}
+
+/// The fields after the key, if `line` is about the guest with this `id`.
+fn guest_fields<'a>(line: &'a str, id: &str) -> Option<impl Iterator<Item = &'a str> + use<'a>> {
+    let mut fields = line.split(':');
+    let (family, name) = fields.next()?.split_once('/')?;
+    let is_guest = family == "pve2.3-vm" || family.starts_with("pve-vm-");
+    (is_guest && name == id).then_some(fields)
 }
 
 #[cfg(test)]

@@ -2,7 +2,8 @@
 //! waits for the greeting, sends the queries and closes within a fraction of a second. A monitor without a greeting is
 //! busy. A slow QEMU gets the queries over several connections, and up to a second for each after it missed that twice.
 //!
-//! This module sets only the target of a balloon and the interval of its statistics. All else is changed through `qm`.
+//! This module sets only the target of a balloon, the interval of its statistics, and the request of virtio-mem. All else is changed
+//! through `qm`.
 
 mod answers;
 mod connection;
@@ -21,7 +22,8 @@ pub use answers::{
 use connection::Connection;
 pub use session::collect_late_answers;
 pub use single::{
-    query_balloon, query_memory, query_status, query_vcpus, query_version, set_balloon,
+    has_failed_save, query_allocated, query_balloon, query_memory, query_status, query_vcpus,
+    query_version, replace_request, set_size,
 };
 
 /// The usual time limit of one connection to the monitor. Measured on small shared machines: a whole visit takes 1.5 to

@@ -71,7 +71,7 @@ const CPU_RULES: [(&str, Rule); 4] = [
 ];
 
 /// The rules about the memory.
-const MEMORY_RULES: [(&str, Rule); 8] = [
+const MEMORY_RULES: [(&str, Rule); 9] = [
     ("Memory.pm: config, get_max_mem", memory_hotplug),
     ("Memory.pm: config; QEMU: hw/core/numa.c", numa),
     ("Memory.pm: config, foreach_dimm", ladder),
@@ -83,6 +83,7 @@ const MEMORY_RULES: [(&str, Rule); 8] = [
     ("QEMU: hw/i386/pc.c: pc_memory_init", cpu_model),
     ("Memory.pm: hugepages_allocate", huge_pages),
     ("QEMU: target/i386/sev.c, kvm/tdx.c", confidential_dimms),
+    ("QEMU: hw/mem/memory-device.c; hw/i386/pc.c", virtio_mem),
 ];
 
 /// All obstacles to a start of `config` on `node`; empty if the VM starts.
@@ -105,18 +106,19 @@ pub(super) fn obstacles_of(
     found.collect()
 }
 
+/// A node that refuses only what all nodes refuse. For unknown address bits few would be assumed.
+pub const ANY_NODE: StartNode = StartNode {
+    cpus: None,
+    limits: DimmLimits {
+        address_bits: Some(u64::BITS),
+        vhost_regions: None,
+        is_arm: false,
+    },
+};
+
 /// The reason why no node starts `config`, if there is one.
 pub fn refusal(config: &VmConfig) -> Option<String> {
-    // For unknown address bits few are assumed, which would refuse sizes that other nodes start.
-    let any_node = StartNode {
-        cpus: None,
-        limits: DimmLimits {
-            address_bits: Some(u64::BITS),
-            vhost_regions: None,
-            is_arm: false,
-        },
-    };
-    obstacles(config, any_node)
+    obstacles(config, ANY_NODE)
         .into_iter()
         .find_map(|obstacle| match obstacle {
             Obstacle::Refused { why } => Some(why),
@@ -215,16 +217,29 @@ fn memory_args(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
 /// Whether neither the CPU nor `args` can prevent a start with `memory` in place of the configured size. QEMU refuses memory
 /// beyond the address bits of the CPU (hw/i386/pc.c: pc_memory_init); the usual 40 bits hold 512 GiB and the PCI range.
 pub fn can_start_larger(config: &VmConfig, memory: Mib, node: StartNode) -> bool {
-    let args = config.args.as_deref().unwrap_or_default();
     let is_narrow = config.custom_cpu
         || matches!(config.address_bits, crate::AddressBits::Exactly(..40))
-        || config
-            .cpu_model
-            .as_deref()
-            .is_some_and(|model| MODELS_OF_32_BITS.contains(&model));
-    let sets_memory = is_sized_by_args(config, Resource::Memory)
-        || options(args, &["cpu", "machine", "M"]).is_some();
-    config.is_x86(node.limits) && memory <= Mib::gib(512) && !is_narrow && !sets_memory
+        || has_narrow_model(config);
+    config.is_x86(node.limits)
+        && memory <= Mib::gib(512)
+        && !is_narrow
+        && memory_argument(config).is_none()
+}
+
+/// Whether the VM has a 32-bit CPU model.
+pub(crate) fn has_narrow_model(config: &VmConfig) -> bool {
+    (config.cpu_model.as_deref()).is_some_and(|model| MODELS_OF_32_BITS.contains(&model))
+}
+
+/// The first word of `args` that can change the size, the layout or the address bits of the memory.
+pub(crate) fn memory_argument(config: &VmConfig) -> Option<&'static str> {
+    let args = config.args.as_deref()?;
+    let names = ["m", "numa", "readconfig", "cpu", "machine", "M"];
+    options(args, &names).or(args.contains("memory-backend").then_some("memory-backend"))
+}
+
+fn virtio_mem(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
+    refused(config.virtio_mem?.refusal(config)?.to_string())
 }
 
 /// Whether `args` can name the size of `resource`, which must then agree with the options of Proxmox VE.

@@ -91,7 +91,7 @@ impl Resize<'_> {
         let (next, places, methods) = (
             self.config.next_as_configured(configured),
             self.places(),
-            Methods::wanted_by(own),
+            Methods::wanted_by(own, configured),
         );
         // A guest is starved of memory only if its balloon driver reports. `prepare` checks that it is the one of Linux.
         let next = next.as_linux();
@@ -112,7 +112,7 @@ impl Resize<'_> {
             &next,
             &self.places(),
             self.present_size(configured),
-            Methods::wanted_by(own),
+            Methods::wanted_by(own, configured),
         );
         !next.has_balloon() && advice.applied_to(&next).has_balloon()
     }
@@ -129,6 +129,7 @@ impl Resize<'_> {
         let mut here = self.node.for_start_of(self.id);
         here.cpus = here.cpus.or(self.node.cpus);
         StartNodes {
+            virtio_mem: Default::default(),
             ceiling: None,
             here,
             others: Vec::new(),

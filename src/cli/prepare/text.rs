@@ -7,8 +7,8 @@ use crate::cli::selection::SelectedGuest;
 use crate::cli::table::{Table, terminal_width};
 use crate::cli::words::{number, ranges};
 use vm_autoscale_api::Prepared;
-use vm_autoscale_model::present::counted;
-use vm_autoscale_model::{Amount, DeflateOnOom, GuestKind, Span, Start, VmId};
+use vm_autoscale_model::present::{VIRTIO_MEM_COSTS, counted};
+use vm_autoscale_model::{Amount, DeflateOnOom, GuestKind, Span, Start, VirtioMemChange, VmId};
 use vm_autoscale_pve::advice::deflation::ARGUMENT;
 
 /// A shell line that runs `command` once for each of `vms`.
@@ -35,6 +35,13 @@ pub(super) fn of_one(args: &Args, prepared: &Prepared) -> String {
     let mut text = headline(prepared) + "\n";
     for (setting, why) in prepared.set.iter().zip(&prepared.reasons) {
         text += &format!("  {} {}: {why}\n", setting.option, setting.value);
+    }
+    match prepared.virtio_mem {
+        Some(VirtioMemChange::Added) => {
+            text += "  args: a virtio-mem device, which adds memory while the VM runs\n"
+        }
+        Some(VirtioMemChange::Removed) => text += "  args: without the virtio-mem device\n",
+        None => {}
     }
     let gains = [gain(prepared.growth.cpu), gain(prepared.growth.memory)];
     let gains: Vec<String> = gains.into_iter().flatten().collect();
@@ -79,6 +86,7 @@ fn headline(prepared: &Prepared) -> String {
         (Some(_), _) => format!("{guest} has nothing to undo: no change by prepare is recorded."),
         (_, Some(command)) if prepared.done => format!("done: {command}"),
         (_, Some(command)) => command.clone(),
+        _ if prepared.virtio_mem.is_some() => format!("{guest} gets other args."),
         _ if prepared.has_changes() => format!("{guest} gets deflate-on-oom."),
         _ if prepared.kind == GuestKind::Lxc => {
             format!("{guest} is a container; its limits can change without preparation.")
@@ -157,7 +165,9 @@ fn state(prepared: &Prepared) -> String {
         _ if is_undo && !prepared.done => "nothing to undo".to_owned(),
         _ if prepared.has_changes() && !prepared.done => {
             let set = prepared.set.iter().map(|setting| setting.option.as_str());
-            let args = (prepared.deflate_on_oom == DeflateOnOom::Added).then_some("args");
+            let args = (prepared.deflate_on_oom == DeflateOnOom::Added
+                || prepared.virtio_mem.is_some())
+            .then_some("args");
             format!("to set: {}", main_options(set.chain(args).collect()))
         }
         _ if waits(prepared) => format!(
@@ -270,11 +280,14 @@ fn remarks(prepared: &Prepared) -> impl Iterator<Item = (&'static str, String)> 
         let recipe = "see \"Programs that size themselves\" in `man vm-autoscale-guests`";
         ("Java and databases", recipe.to_owned())
     });
+    let device = (prepared.virtio_mem == Some(VirtioMemChange::Added))
+        .then(|| ("virtio-mem", VIRTIO_MEM_COSTS.join(". Also, ")));
     let warnings = prepared.warnings.iter().map(|why| ("Warning", why.clone()));
     warnings
         .chain(not_advised)
         .chain(unknown)
         .chain(costs)
+        .chain(device)
         .chain(self_sizing)
         .chain(kept)
 }

@@ -43,6 +43,7 @@ mod seed;
 mod settle;
 pub mod terminal;
 mod turn;
+pub mod virtio_mem;
 mod vm;
 
 use std::path::{Path, PathBuf};

@@ -312,6 +312,8 @@ pub(crate) fn view(
             spike: None,
             cache_misses: None,
             has_small_reads: false,
+            virtio_mem: None,
+            guest_total: None,
             huge_pages_free: Mib::ZERO,
             bound_free: None,
             pinned: false,

@@ -53,6 +53,7 @@ mod shared;
 use vm_autoscale_support as support;
 mod true_state;
 mod upgrade;
+mod virtio_mem;
 #[cfg(feature = "tls")]
 mod web;
 mod weekly;

@@ -156,7 +156,7 @@ fn agrees(change: &Change, before: &VmTruth, now: &VmTruth) -> bool {
         Method::ContainerCpuLimit | Method::Limit | Method::Cores => {
             panic!("{change} is of a container")
         }
-        Method::Balloon => beyond(now.balloon_mib as f64, 2.0),
+        Method::Balloon | Method::VirtioMem => beyond(now.balloon_mib as f64, 2.0),
         Method::Dimm => {
             let plugged = to - change.from.value();
             let online = now.dimms_online_mib.saturating_sub(before.dimms_online_mib);

@@ -12,5 +12,6 @@ mod memory_growth;
 mod opted_out;
 mod ranges;
 mod reclaiming;
+mod virtio_mem;
 
 use vm_autoscale_support as support;

@@ -13,7 +13,7 @@ vms:
   101:
     prepare: true
     cpu: {min: 2, max: 8}
-    memory: {min: 2GiB, max: 16GiB}
+    memory: {min: 2GiB, max: 16GiB, method: balloon}
 ";
 
 /// The default policy waits for hours before it shrinks.
@@ -100,4 +100,76 @@ fn stock_debian_grows_under_load_and_shrinks_afterwards() {
          and {locked} under a lock\n{}",
         daemon.log()
     );
+}
+
+/// The README's file on a `machine` of this type: a rise, a reboot inside while grown, the return, a rise from a reclaimed size, and a
+/// power cycle.
+fn grows_through_virtio_mem(machine: &str) {
+    let turn = turn_of_debian();
+    let vm = Vm::stock(101).memory(2048).set("machine", machine);
+    let node = Node::shaped(
+        |scenario| scenario.node.memory_mib = 64 * 1024,
+        [vm.real(&turn)],
+    );
+    node.speed(1.0);
+    let file = "select: {vms: [101]}\nvms: {101: {prepare: true, memory: {max: 400%}}}\n";
+    node.write_config(file);
+    let serial = node.path("run/qemu-server/101.serial0");
+    drop(Serial::connect_to_shell(&serial));
+    let daemon = node.daemon();
+    let reload = |more: &str| {
+        node.write_config(&format!("{file}{more}"));
+        daemon.signal(Signal::SIGHUP);
+    };
+    daemon.says("Run `qm reboot 101`.");
+    let power_cycle = || {
+        node.qm(["reboot", "101"]).succeeded();
+        let mut guest = Serial::connect_to_shell(&serial);
+        eventually("the guest brings memory online", || {
+            guest.run("cat /sys/devices/system/memory/auto_online_blocks") == "online"
+        });
+        guest
+    };
+    let mut guest = power_cycle();
+    let size = guest.meminfo("MemTotal");
+    assert!((1800..2048).contains(&size), "{size}");
+
+    let speed = outgrow(&mut guest, &daemon);
+    let grown = guest.meminfo("MemTotal");
+    drop(guest);
+    node.monitor(101).get("system_reset", serde_json::json!({}));
+    let mut guest = Serial::connect_to_shell(&serial);
+    eventually("the guest has its growth again", || {
+        guest.meminfo("MemTotal") + 64 >= grown
+    });
+
+    reload(&format!("{NO_WAITING}    shrink: when_needed\n"));
+    eventually("the growth is unplugged", || {
+        guest.meminfo("MemTotal") < size + 64
+    });
+    reload(NO_WAITING);
+    eventually("memory is reclaimed", || guest.meminfo("MemTotal") < 1200);
+    reload("");
+    let from_reclaimed = [(); 2].map(|()| outgrow(&mut guest, &daemon));
+    assert!(guest.meminfo("MemTotal") > size + 512);
+    drop(guest);
+
+    assert!(power_cycle().meminfo("MemTotal") < size + 64);
+    assert!(node.conf(101).contains("\nmemory: 2048\n"));
+    println!(
+        "{size} → {grown} MiB at {speed} MiB/s, and from a reclaimed size at {from_reclaimed:?}\n{}",
+        daemon.log()
+    );
+}
+
+#[test]
+#[ignore = "needs QEMU, busybox, cpio, and a kernel and Debian in target/guest"]
+fn stock_debian_grows_through_virtio_mem_on_i440fx() {
+    grows_through_virtio_mem("pc");
+}
+
+#[test]
+#[ignore = "needs QEMU, busybox, cpio, and a kernel and Debian in target/guest"]
+fn stock_debian_grows_through_virtio_mem_on_q35() {
+    grows_through_virtio_mem("q35");
 }

@@ -25,7 +25,7 @@ fn the_self_test_passes_with_a_real_kernel() {
     let modules = format!("lib/modules/{release}");
     node.write(
         &format!("{modules}/modules.dep"),
-        &["_pci", "_balloon"].map(line).concat(),
+        &["_pci", "_balloon", "_mem"].map(line).concat(),
     );
     for directory in ["boot", &format!("{modules}/kernel")] {
         symlink(format!("{home}/{directory}"), node.path(directory)).unwrap();

@@ -17,18 +17,20 @@ fn rows(tag: &'static str, full: i64) -> Vec<Trial> {
         has_huge_pages: true,
     };
     let kinds = [
-        (System::Linux, BalloonSpeed::KVM),
-        (System::Linux, BalloonSpeed::EMULATED),
-        (container, BalloonSpeed::KVM),
+        (System::Linux, BalloonSpeed::KVM, false),
+        (System::Linux, BalloonSpeed::EMULATED, false),
+        (container, BalloonSpeed::KVM, false),
+        (System::Linux, BalloonSpeed::KVM, true),
     ];
     let mut rows = Vec::new();
-    for (system, balloon) in kinds {
+    for (system, balloon, plugs) in kinds {
         for memory in [2048, 4096, 16384] {
             rows.extend([false, true].map(|is_locked| Trial {
                 system,
                 tag,
                 memory,
                 balloon,
+                plugs,
                 is_locked,
                 full,
                 speed: 0,
@@ -56,8 +58,10 @@ fn growing_guests_survive_the_stated_rates_with_both_policies() {
         let mut fastest = Vec::new();
         for row in rows(tag, 40) {
             let survivors = SPEEDS.map(|speed| Trial { speed, ..row }.survivors());
-            let before = released
-                .next()
+            // That release had no virtio-mem.
+            let before = (!row.plugs)
+                .then(|| released.next())
+                .flatten()
                 .unwrap_or("? ? ? ? ?")
                 .split_whitespace()
                 .rev()
@@ -76,7 +80,7 @@ fn growing_guests_survive_the_stated_rates_with_both_policies() {
                 .zip(survivors)
                 .filter(|(speed, count)| *speed <= stated && *count < ATTEMPTS);
             wrong.extend(lost.map(|(speed, _)| format!("{policy}, {row}: {speed} MiB a second")));
-            if is_kvm && row.system == System::Linux {
+            if is_kvm && row.system == System::Linux && !row.plugs {
                 fastest.push(survivors[SPEEDS.len() - 1]);
             }
         }

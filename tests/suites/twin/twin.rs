@@ -278,6 +278,42 @@ fn days_with_resizes_clones_and_restores_pass_the_gate() {
 }
 
 #[test]
+fn days_with_virtio_mem_pass_the_gate() {
+    let days = for_all_seeds(|seed| {
+        let (heading, day) = match seed % 4 {
+            0 => ("plugs, admin.", generate::administered_day(seed)),
+            1 => ("plugs, edited", generate::edited_day(seed)),
+            kind => {
+                let day = generate::day(seed);
+                let day = if kind == 2 {
+                    generate::with_opt_outs(&day)
+                } else {
+                    day
+                };
+                (
+                    if day.sizes_fit {
+                        "plugs, fit"
+                    } else {
+                        "plugs, overcom."
+                    },
+                    day,
+                )
+            }
+        };
+        let day = generate::with_virtio_mem(&day);
+        let run = run(&day);
+        (heading, day, run)
+    });
+    let headings = [
+        "plugs, fit",
+        "plugs, overcom.",
+        "plugs, admin.",
+        "plugs, edited",
+    ];
+    check("Days with virtio-mem", &headings, &days, describe);
+}
+
+#[test]
 fn failovers_after_a_yes_pass_the_gate() {
     let runs = for_all_seeds(|seed| {
         let failover = Failover::draw(seed);

@@ -1,4 +1,4 @@
-//! Moves balloons and raises the memory limits of containers without `qm` or `pct`, and updates the configuration where it must follow.
+//! Moves balloons, plugs through virtio-mem and raises the memory limits of containers without `qm` or `pct`, and updates the configuration where it must follow.
 //!
 //! Such a change needs no lock, no quorum and no file. Proxmox VE does the same: pvestatd sets balloons through QMP during a
 //! backup (AutoBalloon.pm: compute_alg1), and `pct set --memory` writes only the control group (LXC/Config.pm:
@@ -22,9 +22,9 @@ use vm_autoscale_cluster::{Baseline, Occasion, pause};
 use vm_autoscale_host::clock;
 use vm_autoscale_model::{
     Amount, Change, ChangeResult, FileUpdate, GuestKind, LiveSize, Method, Mib, Outcome,
-    OutcomeCause, Reading, VmId,
+    OutcomeCause, Reading, VirtioMemStep, VmId,
 };
-use vm_autoscale_pve::{VmConfig, pmxcfs};
+use vm_autoscale_pve::{VmConfig, pmxcfs, qmp};
 
 /// The time for which a change waits for the files. They usually answer within a millisecond; otherwise the decision
 /// stands, which has read them within the last seconds.
@@ -113,7 +113,24 @@ impl Executor {
                 if !is_above {
                     self.raise(actuator, live, config.as_ref()).await?;
                 }
-                return Ok(read_until_target(actuator, change).await);
+                if change.method != Method::VirtioMem {
+                    return Ok(read_until_target(actuator, change).await);
+                }
+                // The plug follows as soon as the balloon is empty.
+                let plug = async {
+                    loop {
+                        sleep(POLL_INTERVAL).await;
+                        let newest = floor.target.lock().await;
+                        if newest.raised >= live.size {
+                            // If this fails, the read-back reports it.
+                            let _ = actuator.raise(live.vm, newest.raised, None).await;
+                        }
+                    }
+                };
+                return tokio::select! {
+                    settled = read_until_target(actuator, change) => Ok(settled),
+                    never = plug => never,
+                };
             }
             // A guest that has deflated its balloon since the decision needs that memory.
             let deflates = config
@@ -125,10 +142,13 @@ impl Executor {
                 Mib(u64::MAX)
             };
             self.lower(live, most).await?;
-            // Until the VM has `shares: 0`, which a lock delays, each round of pvestatd replaces the target.
+            // Until the VM has `shares: 0`, which a lock delays, each round of pvestatd replaces the target. The balloon of a VM with
+            // virtio-mem gets its target only after the unplug.
             let repeat_target = async {
                 let size = config
-                    .filter(|config| config.auto_ballooning().can_raise())
+                    .filter(|config| {
+                        config.auto_ballooning().can_raise() || change.method == Method::VirtioMem
+                    })
                     .as_ref()
                     .map(configured_size);
                 while size.is_some() {
@@ -168,7 +188,48 @@ impl Executor {
             }
             outcome => super::unless_moving(outcome, is_moving),
         };
+        if change.method == Method::VirtioMem && !outcome.is_on_course() {
+            return (self.unfinished_plug(change, outcome).await, read_back);
+        }
         (outcome, read_back)
+    }
+
+    /// The `outcome` of a `change` by virtio-mem that has not reached its target, or a more exact one.
+    async fn unfinished_plug(&self, change: &Change, outcome: Outcome) -> Outcome {
+        // QEMU plugs and unplugs nothing during a migration or a save. The request stays, and the decision repeats it.
+        let lock = match self.config(change.vm).await {
+            Err(left @ OutcomeCause::LeftNode(_)) => return Outcome::Skipped(left),
+            config => config.ok().and_then(|config| config.lock),
+        };
+        if let Some(lock) =
+            lock.filter(|lock| ["migrate", "snapshot", "suspending"].contains(&lock.as_str()))
+        {
+            return Outcome::Skipped(OutcomeCause::Locked(lock));
+        }
+        let memory = qmp::query_memory(&self.layout.qmp_socket(change.vm)).await;
+        match memory.ok().and_then(|memory| memory.virtio_mem) {
+            Some(device) if !change.grows() && device.growth() > device.requested => {
+                Outcome::Partial(OutcomeCause::StaysPlugged(
+                    device.growth().saturating_sub(device.requested),
+                ))
+            }
+            _ => outcome,
+        }
+    }
+
+    /// Takes a `step` for the virtio-mem device of `vm`. If that fails, a later decision has it again.
+    pub async fn follow_virtio_mem(&self, vm: VmId, step: VirtioMemStep) {
+        match step {
+            VirtioMemStep::BringOnline => self.onliner.keep_memory_online(vm).await,
+            VirtioMemStep::Request { from, to } => {
+                let floor = self.setter.floors.hold(vm);
+                let _target = floor.target.lock().await;
+                if let Err(why) = qmp::replace_request(&self.layout.qmp_socket(vm), from, to).await
+                {
+                    tracing::debug!("VM {vm}: virtio-mem does not have its request yet: {why}");
+                }
+            }
+        }
     }
 
     /// Ends the running shrink of a balloon, and leaves the VM the size of `keeps`.
@@ -319,7 +380,8 @@ impl Executor {
                     };
                 }
                 FileUpdate::Size(method, size) => {
-                    let position = self.qemu.read(vm, method).await;
+                    // Plugged memory is no part of the size in the file.
+                    let position = self.qemu.read(vm, Method::Balloon).await;
                     if configured_size(&authorization.config) == size
                         || position.get() != Some(Amount::Memory(size))
                     {

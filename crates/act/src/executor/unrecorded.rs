@@ -8,7 +8,7 @@ use vm_autoscale_model::{Amount, Change, Mib, Outcome};
 use vm_autoscale_pve::Qm;
 
 impl Executor {
-    /// Makes and judges a `change` of the balloon or the vCPUs of a VM, and writes neither shared data nor notes.
+    /// Makes and judges a `change` of the memory or the vCPUs of a VM, and writes neither shared data nor notes.
     pub async fn change_unrecorded(&self, qm: &Qm, change: &Change) -> Outcome {
         let (vm, qemu) = (change.vm, &self.qemu);
         let live = |set: Result<(), _>| {

@@ -101,6 +101,8 @@ pub(super) fn memory(
         spike: None,
         cache_misses: None,
         has_small_reads: false,
+        virtio_mem: None,
+        guest_total: None,
         huge_pages_free: Mib::ZERO,
         bound_free: None,
         pinned: false,

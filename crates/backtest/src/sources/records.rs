@@ -128,6 +128,7 @@ pub async fn from_records(
 /// The size of this node, which limits what `prepare` sets.
 fn this_node(layout: &Layout) -> StartNodes {
     StartNodes {
+        virtio_mem: Default::default(),
         ceiling: None,
         here: StartNode {
             cpus: CpuTimes::read(&layout.proc())

@@ -82,7 +82,7 @@ impl Evaluation<'_> {
         learned.track_identity(vm);
         // The balloon of a rebooting guest is no method until its driver runs, but its state must see that it is empty.
         let size = if vm.memory.balloon.device && vm.container.is_none() {
-            vm.memory.balloon.actual.get()
+            vm.memory.allocated().get()
         } else {
             vm.memory.ceiling.get()
         };
@@ -93,8 +93,11 @@ impl Evaluation<'_> {
             to_target = balloon.distance_to_target(vm, self.now);
         }
         if resource == Resource::Memory {
-            let boots = &mut learned.state_mut(vm.id, resource).boots;
-            boots.record_reading(vm, to_target != Size::ZERO, self.now);
+            let state = learned.state_mut(vm.id, resource);
+            state
+                .boots
+                .record_reading(vm, to_target != Size::ZERO, self.now);
+            state.virtio_mem.record_reading(vm, self.now);
         }
         let methods = self.methods(vm, resource, learned)?;
         let methods = methods.with_moving_balloon(to_target);
@@ -129,6 +132,20 @@ impl Evaluation<'_> {
             methods.without_shrinks()
         } else {
             methods
+        };
+        let has_failed = learned
+            .state(vm.id, resource)
+            .virtio_mem
+            .failure(self.now)
+            .is_some();
+        let may_plug = !has_failed
+            && self
+                .vm_settings()
+                .uses(Method::VirtioMem, &vm.configured_options);
+        let methods = if may_plug {
+            methods
+        } else {
+            methods.without_plugs(vm)
         };
         Ok(methods.within_total_memory(|method| self.limits(vm, method).memory_max))
     }
@@ -298,8 +315,10 @@ fn is_left_behind(method: Method, vm: &VmView, settings: &VmSettings) -> bool {
             cpu == CpuMethod::Vcpus
                 || (cpu == CpuMethod::Auto && vm.configured_options.cpulimit.is_none())
         }
-        Method::Balloon => memory == MemoryMethod::Dimm && !vm.memory.auto_ballooning().can_lower(),
-        Method::Dimm => memory == MemoryMethod::Balloon,
+        Method::Balloon | Method::VirtioMem => {
+            memory == MemoryMethod::Dimm && !vm.memory.auto_ballooning().can_lower()
+        }
+        Method::Dimm => matches!(memory, MemoryMethod::Balloon | MemoryMethod::VirtioMem),
         Method::Limit => false,
     }
 }

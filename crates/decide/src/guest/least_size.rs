@@ -1,8 +1,7 @@
 //! How much memory a VM can give for good: for the safe limit of overcommit, and for a failover.
 
 use vm_autoscale_model::{
-    ConfiguredOptions, GuestKind, Limits, MemoryMethod, Mib, Mode, VmSettings, Window,
-    memory_margin,
+    ConfiguredOptions, GuestKind, Limits, Mib, Mode, VmSettings, Window, memory_margin,
 };
 
 use crate::policy;
@@ -30,12 +29,10 @@ fn least_size_with(own: &VmSettings, configured: &ConfiguredOptions, peak: Mib) 
     let by_policy = policy::memory_for_peak(own, peak)?;
     // A cap on changes can be used up when the node fails.
     let is_capped = own.changes.per_hour.or(own.changes.per_day).is_some();
-    let moves_balloon = matches!(
-        own.memory.method,
-        MemoryMethod::Auto | MemoryMethod::Balloon
-    );
-    let is_reclaimable =
-        configured.kind == GuestKind::Qemu && own.mode == Mode::Auto && moves_balloon;
+
+    let is_reclaimable = configured.kind == GuestKind::Qemu
+        && own.mode == Mode::Auto
+        && own.memory.method.moves_balloon();
     let least = by_policy
         .max(peak + memory_margin(peak, configured.most_memory()))
         .max(Limits::new(own, configured).memory_min);

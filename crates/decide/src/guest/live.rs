@@ -13,6 +13,7 @@ use vm_autoscale_model::{
 /// The method with which the agent moves the memory of `vm` without a command.
 pub(crate) fn memory_method(vm: &VmView) -> Method {
     match vm.kind() {
+        GuestKind::Qemu if vm.memory.virtio_mem.is_some() => Method::VirtioMem,
         GuestKind::Qemu => Method::Balloon,
         GuestKind::Lxc => Method::Limit,
     }
@@ -29,7 +30,7 @@ pub(crate) fn known_configured_size(
         .by_hand
         .iter()
         .filter(|edit| edit.vm == vm.id && !edit.settled);
-    let is_edited = edits.any(|edit| edit.option.method_of(vm.kind()) == method.method);
+    let is_edited = edits.any(|edit| method.method.includes(edit.option.method_of(vm.kind())));
     (memory_method(vm) == method.method && !is_edited).then(|| method.configured_size(vm))
 }
 

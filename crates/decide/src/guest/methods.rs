@@ -118,7 +118,7 @@ impl UsableMethod {
     /// The allocation after a scale-up of `extra`. Only DIMMs are rounded down to a stop.
     pub(crate) fn granted(&self, extra: Size) -> Size {
         match &self.valid_sizes {
-            Stops::Every(_) => self.allocation + extra,
+            Stops::Every(_) | Stops::Around { .. } => self.allocation + extra,
             Stops::WithGap { .. } | Stops::At { .. } => self
                 .valid_sizes
                 .stop_at_most(self.allocation + extra)
@@ -145,7 +145,9 @@ impl UsableMethod {
     /// The position of the method that gives the VM `allocation`.
     pub(crate) fn position_for(&self, allocation: Size) -> Size {
         match self.method {
-            Method::Balloon | Method::Dimm => allocation + self.position - self.allocation,
+            Method::Balloon | Method::Dimm | Method::VirtioMem => {
+                allocation + self.position - self.allocation
+            }
             // Proxmox VE unplugs the last vCPUs first: those are the ones that the guest does not use.
             _ => allocation,
         }
@@ -173,6 +175,15 @@ impl Methods {
     /// The same methods, for a guest that may only grow.
     pub(crate) fn without_shrinks(mut self) -> Self {
         self.first.no_shrink = Some(MethodObstacle::PreviousMethod.into());
+        self
+    }
+
+    /// The same methods, for a VM that must not get more from virtio-mem than it has.
+    pub(crate) fn without_plugs(mut self, vm: &VmView) -> Self {
+        if self.first.method == Method::VirtioMem {
+            let most = self.first.allocation.max(vm.memory.configured.into());
+            self.first.ceiling = self.first.ceiling.min(most);
+        }
         self
     }
 
@@ -271,7 +282,7 @@ fn container_method(
         Resource::Memory => match settings.memory.method {
             MemoryMethod::Off => Err(fixed(settings.why_off(Resource::Memory))),
             MemoryMethod::Auto => Ok(Method::Limit),
-            MemoryMethod::Balloon | MemoryMethod::Dimm => {
+            MemoryMethod::Balloon | MemoryMethod::Dimm | MemoryMethod::VirtioMem => {
                 Err(Reason::from(MethodObstacle::MethodOfVms))
             }
         },
@@ -398,7 +409,7 @@ fn memory_methods(
     };
     match settings.memory.method {
         MemoryMethod::Off => Err(fixed(settings.why_off(Resource::Memory))),
-        MemoryMethod::Balloon => balloon().map(Methods::single_method),
+        MemoryMethod::Balloon | MemoryMethod::VirtioMem => balloon().map(Methods::single_method),
         MemoryMethod::Dimm => dimms().map(Methods::single_method),
         MemoryMethod::Auto => match (balloon(), dimms()) {
             (Ok(first), beyond) => Ok(Methods {

@@ -29,8 +29,9 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use vm_autoscale_model::{
-    CurrentSettings, Hold, HostLimits, Limits, Method, Mode, Moment, OpenWindow, Reason, Resource,
-    ResourceSettings, Selection, Settings, Size, Snapshot, VmSettings, VmView, Zone,
+    Capability, CurrentSettings, Hold, HostLimits, Limits, Method, Mode, Moment, OpenWindow,
+    Reason, Resource, ResourceSettings, Selection, Settings, Size, Snapshot, VmSettings, VmView,
+    Zone,
 };
 
 use crate::gates;
@@ -185,11 +186,17 @@ impl<'a> Evaluation<'a> {
         proposal.priority = self.vm_settings().priority;
         proposal.is_automatic = self.vm_settings().mode == Mode::Auto;
         proposal.has_opted_out = self.has_opted_out;
+        proposal.may_plug = proposal.is_automatic
+            && self
+                .vm_settings()
+                .uses(Method::VirtioMem, &vm.configured_options)
+            && self.widest.memory_max > vm.memory.configured
+            && matches!(vm.can.virtio_mem, Some(Capability::Now { .. }));
         if resource == Resource::Memory && vm.owner == self.snapshot.node {
             let balloon = &learned.state(vm.id, resource).balloon;
             proposal.reclaimed = live::reclaimed(vm, balloon, self.widest.memory_max, self.now);
             proposal.deflatable = live::deflatable(vm, balloon, self.now);
-            if proposal.verdict.method == Some(Method::Balloon) && !self.has_opted_out {
+            if proposal.verdict.method.is_some_and(Method::moves_balloon) && !self.has_opted_out {
                 let need = measure::current_usage(vm, Method::Balloon).to_mib();
                 proposal.least_size = least_size(self.own, &vm.configured_options, need);
             }

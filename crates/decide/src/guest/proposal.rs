@@ -26,6 +26,8 @@ pub(crate) struct Proposal {
     pub(crate) priority: u32,
     /// Whether the mode lets the agent change the guest.
     pub(crate) is_automatic: bool,
+    /// Whether the settings and the options of a VM let it grow through virtio-mem.
+    pub(crate) may_plug: bool,
     /// Whether the guest only gets back what the agent has taken.
     pub(crate) has_opted_out: bool,
     /// Whether the guest is managed. The plan has no verdict for any other.
@@ -143,6 +145,7 @@ impl Proposal {
             kind: vm.kind(),
             priority: 0,
             is_automatic: false,
+            may_plug: false,
             has_opted_out: false,
             is_selected: true,
             least_size: None,
@@ -395,9 +398,9 @@ fn allocation(vm: &VmView, resource: Resource) -> Reading<Amount> {
                 .map(|vcpus| Amount::Cpu(cores(*vcpus)))
         }
         Resource::Memory if vm.memory.balloon.device => {
-            let given = vm.memory.allocated().clone();
+            let given = vm.memory.allocated();
             given.map(|given| Amount::Memory(vm.memory.usable(given)))
         }
-        Resource::Memory => vm.memory.allocated().clone().map(Amount::Memory),
+        Resource::Memory => vm.memory.allocated().map(Amount::Memory),
     }
 }

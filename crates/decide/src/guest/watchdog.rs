@@ -12,6 +12,6 @@ pub(crate) fn least_size(vm: &VmView, need: Mib) -> Mib {
         return Mib::ZERO;
     }
     let total = vm.memory.ceiling.get().unwrap_or(vm.memory.configured);
-    let total = vm.memory.usable(total);
+    let total = vm.memory.usable(total + vm.memory.plugged_growth());
     (need + Mib(total.0 / 10) + EARLYOOM_LEAD).min(total)
 }

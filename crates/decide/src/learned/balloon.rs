@@ -9,6 +9,7 @@
 //! | the agent has stopped its own shrink | the size that was reached | the agent, with its reason |
 //! | the file gets the target, or another size that the agent has asked for | stays | stays |
 //! | the file gets any other `balloon` | that value | the file |
+//! | virtio-mem has a request | the size with that request, which QEMU reports | the agent |
 //! | pvestatd can move the balloon | follows the size | auto-ballooning; the agent, if it has set a target since |
 //! | the guest reboots, which empties the balloon until its driver runs | stays | stays |
 //! | a guest with `deflate-on-oom` takes memory | stays, until the agent raises it | stays |
@@ -147,7 +148,10 @@ impl BalloonState {
         } else if size > before || now.since(seen.since) >= AT_REST && size <= target.size {
             seen.lowered_from = None;
         }
-        if vm.memory.auto_ballooning().can_raise() {
+        if let Some(requested) = vm.memory.requested_size() {
+            (target.size, target.set_by) = (requested, SetBy::Agent);
+            seen.lowered_from = None;
+        } else if vm.memory.auto_ballooning().can_raise() {
             seen.in_doubt = Some(now);
             if size < before {
                 target.size = size.min(target.size);
@@ -278,7 +282,7 @@ impl BalloonState {
         let starts = boots(vm) && vm.lock.is_none();
         let last = seen.map(|seen| seen.size).or(starts.then_some(all));
         let current = if balloon.device {
-            balloon.actual.get().or(last)?
+            vm.memory.allocated().get().or(last)?
         } else {
             all
         };
@@ -302,7 +306,8 @@ impl BalloonState {
         let lower = known
             .or(boots(vm).then(|| size_at_start(vm)))
             .filter(|target| falls && *target < current && !has_deflated);
-        let higher = seen.and(self.rises_to(now));
+        let requested = vm.memory.requested_size().filter(|size| *size > current);
+        let higher = seen.and(self.rises_to(now)).max(requested);
         let running = vm
             .running_changes
             .iter()
@@ -442,7 +447,10 @@ impl BalloonState {
             set_by: target.set_by,
             reason: target.cause.clone(),
             awaits_file: target.is_lasting
-                && target.size.0.abs_diff(size_at_start(vm).0) >= WHOLE_STEP,
+                && size_for_file(vm, target.size)
+                    .0
+                    .abs_diff(size_at_start(vm).0)
+                    >= WHOLE_STEP,
         })
     }
 }
@@ -532,4 +540,13 @@ pub(crate) fn size_at_start(vm: &VmView) -> Mib {
     balloon
         .filter(|size| *size > Mib::ZERO)
         .unwrap_or(vm.memory.configured)
+}
+
+/// The part of `size` that the file of `vm` can have. Plugged memory is never written, so the VM boots with its configured size.
+pub(crate) fn size_for_file(vm: &VmView, size: Mib) -> Mib {
+    if vm.memory.virtio_mem.is_some() {
+        size.min(vm.memory.configured)
+    } else {
+        size
+    }
 }

@@ -24,9 +24,10 @@ mod resource;
 mod rise;
 mod stops;
 mod transfer;
+mod virtio_mem;
 
 pub(crate) use backoff::Failures;
-pub(crate) use balloon::{BalloonState, size_at_start};
+pub(crate) use balloon::{BalloonState, size_at_start, size_for_file};
 pub(crate) use manual_edit_hold::ManualEditHold;
 pub(crate) use resource::{ReachedCap, ResourceLearned};
 pub(crate) use rise::Rise;

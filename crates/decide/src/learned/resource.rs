@@ -10,6 +10,7 @@ use super::cache_growth::CacheGrowth;
 use super::kills::Kills;
 use super::lead::Lead;
 use super::offline_vcpus::OfflineVcpus;
+use super::virtio_mem::Plugging;
 use super::{BalloonState, Rise};
 use crate::policy;
 use crate::tuning::{CACHE_KEPT_AFTER_SHRINK, CACHE_MISSED_AFTER_SHRINK, GROWN_CACHE_KEPT};
@@ -66,6 +67,9 @@ pub(crate) struct ResourceLearned {
     /// What a boot takes of a ceiling. Empty for CPU.
     #[serde(default, skip_serializing_if = "Boots::is_empty")]
     pub(crate) boots: Boots,
+    /// Whether the guest uses its virtio-mem device. Empty for CPU.
+    #[serde(default, skip_serializing_if = "Plugging::is_empty")]
+    pub(crate) virtio_mem: Plugging,
     /// The target of the balloon or of the memory limit. Empty for CPU.
     #[serde(default, skip_serializing_if = "BalloonState::is_empty")]
     pub(crate) balloon: BalloonState,

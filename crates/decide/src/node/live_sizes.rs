@@ -14,10 +14,10 @@ use vm_autoscale_model::{
 
 use super::memory::NodeMemory;
 use crate::gates;
-use crate::guest::live::{known_configured_size, memory_method, needs_more};
+use crate::guest::live::{check_growth, known_configured_size, memory_method, needs_more};
 use crate::guest::methods::{UsableMethod, usable_method};
 use crate::guest::proposal::Proposal;
-use crate::learned::{Learned, ResourceLearned, size_at_start};
+use crate::learned::{Learned, ResourceLearned, size_at_start, size_for_file};
 use crate::tuning::{AT_REST, REPEATS_TARGET};
 
 /// The part of the plan for the guests with these `proposals` and `changes`. `node` is `None` if its memory is unknown.
@@ -67,6 +67,7 @@ pub(crate) fn live_sizes(
         }
         all.outdated_shrinks
             .extend(guest.outdated_shrink(is_node_running_out, now));
+        all.outdated_shrinks.extend(guest.size_without_balloon(now));
 
         let own = Vec::from_iter(changes.iter().filter(|change| change.vm == vm.id));
         if let Some(taken) = guest.taken_size(now).filter(|_| own.is_empty()) {
@@ -83,7 +84,9 @@ pub(crate) fn live_sizes(
         let update = if vm.memory.auto_ballooning().can_raise() {
             // pvestatd sets a new target every ten seconds.
             let is_live = own.iter().all(|change| change.method.moves_balloon());
-            let is_moved = !own.is_empty() || state.balloon.set_by() == SetBy::Agent;
+            let is_moved = (!own.is_empty() || state.balloon.set_by() == SetBy::Agent)
+                && !guest.only_plugs(&own)
+                || guest.awaits_shares();
             (is_live && is_moved && !is_edited).then_some(FileUpdate::StopAutoBallooning)
         } else {
             guest
@@ -108,6 +111,17 @@ pub(crate) fn live_sizes(
             .balloon
             .record_file_update(written);
         all.file_updates.push((vm.id, update));
+    }
+    for proposal in proposals.iter().filter(has_method) {
+        let vm = snapshot.vms.get(&proposal.verdict.vm);
+        if let Some(vm) = vm.filter(|vm| vm.memory.virtio_mem.is_some()) {
+            let may_grow = proposal.may_plug && check_growth(vm, snapshot).is_ok();
+            let state = learned.state_mut(vm.id, Resource::Memory);
+            let step = state
+                .virtio_mem
+                .next_step(vm, may_grow, state.balloon.rested(now), now);
+            all.virtio_mem.extend(step.map(|step| (vm.id, step)));
+        }
     }
     let stopped = proposals.iter().filter(|p| p.restores_vcpus);
     all.file_updates
@@ -192,6 +206,36 @@ impl Guest<'_> {
         })
     }
 
+    /// Whether the balloon is empty, and stays so with these `changes` by virtio-mem. pvestatd cannot undo them by raising it.
+    fn only_plugs(&self, changes: &[&Change]) -> bool {
+        let memory = &self.vm.memory;
+        memory.virtio_mem.is_some()
+            && !memory.auto_ballooning().can_lower()
+            && memory.is_balloon_empty()
+            && changes
+                .iter()
+                .all(|change| change.to.value() >= memory.configured.as_f64())
+    }
+
+    /// Whether only auto-ballooning keeps the agent from testing or using virtio-mem.
+    fn awaits_shares(&self) -> bool {
+        self.proposal.may_plug && self.vm.memory.auto_ballooning().can_lower()
+    }
+
+    /// The size of a grown VM whose balloon somebody else has inflated. Setting that size again empties the balloon, and unplugs as much.
+    fn size_without_balloon(&self, now: Moment) -> Option<LiveSize> {
+        let (vm, memory) = (self.vm, &self.vm.memory);
+        let has_both = memory.plugged_growth() > Mib::ZERO && !memory.is_balloon_empty();
+        let is_at_rest = vm.running_changes.is_empty() && self.state.balloon.rested(now) >= AT_REST;
+        (has_both && is_at_rest && self.proposal.target.is_none()).then(|| LiveSize {
+            vm: vm.id,
+            method: self.method.method,
+            size: self.method.position.to_mib(),
+            is_lasting: false,
+            moving_at: None,
+        })
+    }
+
     /// The size that a VM has taken with `deflate-on-oom` after it has opted out. No scale-up raises the target that far, and nothing
     /// would return the memory once the driver had gone back to the old target.
     fn taken_size(&self, now: Moment) -> Option<LiveSize> {
@@ -220,10 +264,10 @@ impl Guest<'_> {
         } = self;
         let memory = &vm.memory;
         let options = &vm.configured_options;
-        let size = method.position.to_mib();
-        let in_file = size_at_start(vm);
+        let size = size_for_file(vm, method.position.to_mib());
+        let in_file = size_for_file(vm, size_at_start(vm));
         let present = FileUpdate::Size(method.method, size);
-        let is_within = method.allocation <= self.configured;
+        let is_within = method.allocation - memory.plugged_growth().into() <= self.configured;
         // DIMMs add to the size of a VM without a change of its balloon.
         let has_own_ceiling = vm.kind() == GuestKind::Lxc || memory.configured == options.memory;
         let is_unknown = self.state.balloon.set_by() == SetBy::Unknown

@@ -2,7 +2,7 @@
 //!
 //! | guest | counts with |
 //! |---|---|
-//! | managed VM | all that its balloon lets it touch |
+//! | managed VM | all that its balloon lets it touch, and what virtio-mem has plugged or is asked to plug |
 //! | other VM | what it occupies, and all its memory while it starts |
 //! | container | what it occupies, and its whole limit once the agent has raised that above the configured size |
 //!
@@ -17,8 +17,8 @@ mod terms;
 use std::collections::BTreeMap;
 
 use vm_autoscale_model::{
-    ContainerView, HostLimits, LastBoot, MemoryAccount, MemoryDemand, Method, Mib, Missing, Moment,
-    NextStart, Reading, ReclaimCause, Resource, Size, Snapshot, VmId, VmView,
+    ContainerView, FailedPlug, HostLimits, LastBoot, MemoryAccount, MemoryDemand, Method, Mib,
+    Missing, Moment, NextStart, Reading, ReclaimCause, Resource, Size, Snapshot, VmId, VmView,
 };
 
 use crate::guest::NodePressure;
@@ -64,6 +64,7 @@ pub(crate) struct NodeMemory {
     peaks: BTreeMap<VmId, Mib>,
     stopped: BTreeMap<VmId, Mib>,
     boots: BTreeMap<VmId, LastBoot>,
+    failed_plugs: BTreeMap<VmId, FailedPlug>,
     /// The reason why `untouched` is incomplete.
     pub(crate) unknown: Option<Missing>,
     /// The memory that the running shrinks will free.
@@ -216,6 +217,7 @@ impl NodeMemory {
             peaks: peaks(snapshot, learned),
             stopped: stopped(snapshot, learned),
             boots: boots(snapshot, learned),
+            failed_plugs: failed_plugs(snapshot, learned, now),
             expected_rise: learned.node_usage.ahead().max(terms.rise_of_starts()),
             just_stopped: learned.stops.record(&terms.sizes, now),
             unknown: unselected(&snapshot.host).err(),
@@ -287,6 +289,7 @@ impl NodeMemory {
                 peaks: self.peaks,
                 stopped: self.stopped,
                 boots: self.boots,
+                failed_plugs: self.failed_plugs,
             }),
             Err,
         )
@@ -346,6 +349,21 @@ fn boots(snapshot: &Snapshot, learned: &Learned) -> BTreeMap<VmId, LastBoot> {
         .iter()
         .filter_map(boot)
         .collect()
+}
+
+/// See [`MemoryAccount::failed_plugs`].
+fn failed_plugs(snapshot: &Snapshot, learned: &Learned, now: Moment) -> BTreeMap<VmId, FailedPlug> {
+    let vms = running(snapshot).filter(|vm| vm.memory.virtio_mem.is_some());
+    let failure = |vm: &VmView| {
+        Some((
+            vm.id,
+            learned
+                .state(vm.id, Resource::Memory)
+                .virtio_mem
+                .failure(now)?,
+        ))
+    };
+    vms.filter_map(failure).collect()
 }
 
 /// See [`MemoryAccount::stopped`].

@@ -52,6 +52,7 @@ impl fmt::Display for CapabilityCause {
             Self::DimmsNeedX86 => f.write_str("DIMMs are plugged on x86_64 only"),
             Self::NoMemoryHotplug => f.write_str("the VM was started without memory hotplug"),
             Self::StartedWithoutSlots => f.write_str("QEMU was started before memory hotplug was switched on"),
+            Self::VirtioMemConflict => f.write_str("the VM runs with options that do not go with its virtio-mem device"),
             Self::DriverSilent { seconds } => write!(f, "the guest's balloon driver has been silent for {seconds} s"),
             Self::VcpusDiffer { configured, plugged } => write!(f, "vCPUs are {configured} in the configuration and {plugged} in QEMU: power cycle the VM, or write `vcpus: {plugged}` into its configuration file"),
             Self::MemoryDiffers { configured, plugged } => write!(f, "the configuration says {configured} of memory, QEMU has {plugged}: a power cycle makes them agree"),

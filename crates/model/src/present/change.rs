@@ -29,6 +29,7 @@ impl Method {
             Self::Cpulimit | Self::ContainerCpuLimit => "cpulimit",
             Self::Balloon => "balloon",
             Self::Dimm => "DIMMs",
+            Self::VirtioMem => "virtio-mem",
             Self::Limit => "memory limit",
             Self::Cores => "cores",
         }
@@ -63,7 +64,9 @@ impl fmt::Display for Change {
             (Method::Cpulimit | Method::ContainerCpuLimit, Amount::Cpu(from), Amount::Cpu(to)) => {
                 write!(f, "cpulimit {from} → {}", counted(to, "core"))
             }
-            (Method::Dimm | Method::Limit, from, to) => write!(f, "memory {from} → {to}"),
+            (Method::Dimm | Method::VirtioMem | Method::Limit, from, to) => {
+                write!(f, "memory {from} → {to}")
+            }
             (Method::Cores, Amount::Cpu(from), Amount::Cpu(to)) => write!(f, "cores {from} → {to}"),
             (method, from, to) => write!(f, "{method} {from} → {to}"),
         }

@@ -19,6 +19,7 @@ mod scaling_range;
 mod small_cache;
 mod text;
 mod vcpus;
+mod virtio_mem;
 
 pub use advice::advice;
 pub use full_node::resting_rule;
@@ -34,3 +35,4 @@ pub use rule::{adaptive_rule, cache_rule};
 pub use scaling_range::stays_released;
 pub use text::{counted, span};
 pub use vcpus::{ADD_UDEV_RULE, CPU_LIMIT_COSTS, cpu_limit_offer, offline_vcpus};
+pub use virtio_mem::VIRTIO_MEM_COSTS;

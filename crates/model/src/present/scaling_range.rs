@@ -77,6 +77,9 @@ impl ScalingRange {
             Gap::AmbiguousLimit { limit } => {
                 format!("{resource} stays at {size}: {}.", limit.sentence(resource))
             }
+            Gap::UnusedVirtioMem { why } => {
+                format!("{reach}: {why}. `memory.method: balloon` works without that.")
+            }
             Gap::Blocked { why } => format!("{reach}: {why}."),
             Gap::Unknown { why } => format!("the range of {resource} is not known yet: {why}."),
         }

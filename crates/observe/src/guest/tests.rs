@@ -56,6 +56,7 @@ fn reported(at: u64, given: u64) -> GuestStats {
 
 fn need_at(tracker: &mut StatsTracker, second: u64, has: u64, reported: &GuestStats) -> Mib {
     let memory = MemorySize {
+        virtio_mem: None,
         base: Mib(2048),
         plugged: Mib::ZERO,
     };
@@ -89,6 +90,7 @@ fn with_dimms(
     reported: &GuestStats,
 ) -> (Option<Mib>, Option<Mib>) {
     let memory = MemorySize {
+        virtio_mem: None,
         base: Mib(1024),
         plugged: Mib(plugged),
     };
@@ -153,6 +155,7 @@ fn statistics_from_before_a_balloon_moved_are_not_held_against_its_new_size() {
 #[test]
 fn a_first_total_above_the_balloon_gives_no_need_until_newer_statistics_explain_it() {
     let memory = MemorySize {
+        virtio_mem: None,
         base: Mib(2048),
         plugged: Mib::ZERO,
     };
@@ -237,6 +240,7 @@ fn a_dimm_that_windows_does_not_use_is_found_beside_a_balloon() {
     let mut tracker = StatsTracker::new(GuestSystem::Windows);
     let mut seen = |second, plugged, total, available| {
         let memory = MemorySize {
+            virtio_mem: None,
             base: Mib(2048),
             plugged: Mib(plugged),
         };

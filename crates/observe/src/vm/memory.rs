@@ -96,7 +96,16 @@ impl VmTracker {
         let stats = answers.guest_stats.and_then(|it| it.ok_or_else(no_device));
         let dimms = answers.memory.as_ref().ok().copied();
         memory.ceiling = known(answers.memory.map(MemorySize::total));
-        memory.balloon.actual = known(balloon.map(|b| b.actual));
+        // The balloon alone would understate a VM whose plugged memory is unknown.
+        let is_whole = config.virtio_mem.is_none() || dimms.is_some();
+        let actual = if is_whole {
+            balloon.map(|it| it.actual)
+        } else {
+            allocated.clone()
+        };
+        memory.balloon.actual = known(actual);
+        memory.virtio_mem = dimms.and_then(|memory| memory.virtio_mem);
+        memory.guest_total = stats.as_ref().ok().and_then(|stats| stats.total);
         // The guest's own statistics are the best source of the need; `reported_memory` is the fallback.
         memory.need = match (allocated, stats) {
             (Ok(allocated), Ok(stats)) => {

@@ -24,6 +24,7 @@ fn a_visit_of_the_monitor_that_is_cut_off_does_not_make_a_tight_guest_calm() {
         cut_off: None,
         guest_stats: Ok(Some(stats)),
         memory: Ok(MemorySize {
+            virtio_mem: None,
             base: Mib::gib(2),
             plugged: Mib::ZERO,
         }),

@@ -34,6 +34,7 @@ fn an_excluded_vm_is_not_prepared_and_still_gets_its_undo() {
     assert!(node.rightsize(to_gib(4), false).0.done);
     node.exclude();
     let order = PrepareOrder {
+        is_root: true,
         vm: vm(),
         deflate_on_oom: true,
         only_needed: false,

@@ -66,12 +66,9 @@ pub(super) fn capped(config: &VmConfig, places: &StartNodes, wanted: Mib) -> (Mi
         let why = "with more, the VM could take memory that the other guests of this node need, at a boot or by deflate-on-oom; migrate a VM, or reduce one";
         return (fits, Some(why.to_owned()));
     }
-    match places.memory {
+    match within_nodes(places, wanted.min(by_size)) {
         // Linux refuses a mapping above the node's memory and swap (mm/util.c: __vm_enough_memory).
-        Some(node) if node < wanted.min(by_size) => {
-            let why = "a node on which the VM can start has no more memory";
-            (node, Some(why.to_owned()))
-        }
+        capped @ (_, Some(_)) => capped,
         _ if by_size < wanted => {
             let why = format!(
                 "a VM can grow to {MOST_TIMES} times its configured size, so a higher maximum needs a larger VM"
@@ -80,6 +77,13 @@ pub(super) fn capped(config: &VmConfig, places: &StartNodes, wanted: Mib) -> (Mi
         }
         _ => (wanted, None),
     }
+}
+
+/// As much of `wanted` as the smallest node has, and the reason if that is less.
+pub(super) fn within_nodes(places: &StartNodes, wanted: Mib) -> (Mib, Option<String>) {
+    let why = "a node on which the VM can start has no more memory";
+    let node = places.memory.filter(|node| *node < wanted);
+    (node.unwrap_or(wanted), node.map(|_| why.to_owned()))
 }
 
 /// Raises `memory` as far towards the wish as possible. An error says why the balloon cannot serve this VM.

@@ -1,11 +1,13 @@
 //! The disadvantages of advised options. The sentences have no sizes, so that a list of VMs can show each of them once.
 
 use crate::{Hotplug, VmConfig};
+use vm_autoscale_model::present::VIRTIO_MEM_COSTS;
 
 /// The costs of changing the configuration `before` to `after`.
 pub(super) fn of(before: &VmConfig, after: &VmConfig) -> Vec<String> {
     let plugs = |config: &VmConfig| config.hotplug.contains(&Hotplug::Cpu);
     let has_ceiling = after.memory > before.memory && !after.hotplug.contains(&Hotplug::Memory);
+    let adds_device = after.virtio_mem.is_some() && before.virtio_mem.is_none();
     let costs = [
         // Proxmox VE then passes `-smp 1` (QemuServer.pm:3386), from which QEMU takes the number of queues.
         (
@@ -29,6 +31,8 @@ pub(super) fn of(before: &VmConfig, after: &VmConfig) -> Vec<String> {
             "hibernation and snapshots with RAM need twice the new maximum memory as storage space, and the static HA \
              scheduler counts the VM at that maximum",
         ),
+        (adds_device, VIRTIO_MEM_COSTS[0]),
+        (adds_device, VIRTIO_MEM_COSTS[1]),
     ];
     let due = costs.into_iter().filter(|(is_due, _)| *is_due);
     due.map(|(_, cost)| cost.to_owned()).collect()

@@ -43,9 +43,15 @@ fn of_vm(config: &VmConfig) -> Vec<(&'static str, String)> {
         false => hotplug_words(&config.hotplug),
     };
     // The value of `args` can hold secrets, so it is ignored and not printed.
-    let args = |attribute| match config.deflate_on_oom {
-        Some(true) => attribute,
-        _ => "",
+    let has_args = config.deflate_on_oom == Some(true) || config.virtio_mem.is_some();
+    let args = |attribute| if has_args { attribute } else { "" };
+    // With virtio-mem, Terraform can go on setting the memory.
+    let sizes = |attributes| {
+        if config.virtio_mem.is_some() {
+            ""
+        } else {
+            attributes
+        }
     };
     // The provider of bpg rejects the word `cloudinit`.
     let (bpg_hotplug, ignored) = match config.hotplug.contains(&Hotplug::CloudInit) {
@@ -57,14 +63,16 @@ fn of_vm(config: &VmConfig) -> Vec<(&'static str, String)> {
          cpu {{\n  cores      = {cores}\n  hotplugged = {vcpus}\n  numa       = {numa}\n}}\n\
          memory {{\n  dedicated = {memory}\n  floating  = {balloon}\n}}\n"
     ) + &ignoring(&format!(
-        "cpu[0].hotplugged, cpu[0].limit,\n    memory[0].dedicated, memory[0].floating{ignored}{}",
+        "cpu[0].hotplugged, cpu[0].limit{}{ignored}{}",
+        sizes(",\n    memory[0].dedicated, memory[0].floating"),
         args(", kvm_arguments")
     ));
     let telmate = format!(
         "hotplug = \"{hotplug}\"\nmemory  = {memory}\nballoon = {balloon}\n\
          cpu {{\n  cores  = {cores}\n  vcores = {vcpus}\n  numa   = {numa}\n}}\n"
     ) + &ignoring(&format!(
-        "cpu[0].vcores, cpu[0].limit, memory, balloon{}",
+        "cpu[0].vcores, cpu[0].limit{}{}",
+        sizes(", memory, balloon"),
         args(", args")
     ));
     vec![

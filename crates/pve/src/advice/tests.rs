@@ -6,6 +6,8 @@ use super::*;
 use vm_autoscale_model::{Cores, Mib};
 
 const ALL: Methods = Methods {
+    virtio_mem: VirtioMemUse::Ignored,
+    plain_memory: None,
     vcpus: true,
     cpu_limit: false,
     dimms: true,
@@ -34,6 +36,7 @@ fn places(cpus: u32, others: &[(&str, Option<u32>)]) -> StartNodes {
         .iter()
         .map(|(name, cpus)| ((*name).to_owned(), node(*cpus)));
     StartNodes {
+        virtio_mem: Default::default(),
         ceiling: None,
         here: node(Some(cpus)),
         others: others.collect(),

@@ -40,6 +40,7 @@ fn answers(base: u64, dimms: u64, silence: Option<u64>) -> Answers {
             direct_reclaims: None,
         })),
         memory: Ok(MemorySize {
+            virtio_mem: None,
             base: Mib(base),
             plugged: Mib(dimms),
         }),

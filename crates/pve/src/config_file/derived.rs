@@ -56,6 +56,7 @@ impl VmConfig {
             memory: self.memory,
             balloon: self.balloon.filter(|_| !is_container),
             shares: self.shares,
+            virtio_mem: self.virtio_mem.map_or(Mib::ZERO, |device| device.size),
             before_prepare: Default::default(),
         }
     }

@@ -1,4 +1,4 @@
-//! The two tasks of a guest agent, and the checks of its answers against the size of the VM.
+//! The tasks of a guest agent, and the checks of its answers against the size of the VM.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -47,6 +47,17 @@ fn need_in(meminfo: &str, memory: Mib) -> Result<Mib, GuestAgentError> {
     Ok(Mib(total - available + reserved))
 }
 
+/// The memory of a VM with `config` once its virtio-mem device is full.
+pub(super) fn most_memory(config: &VmConfig) -> Mib {
+    config.memory + config.configured_options().virtio_mem
+}
+
+/// Lets the kernel bring each memory block online that is added from now on, until the guest reboots.
+pub(super) async fn keep_memory_online(session: &mut Session) -> Result<(), GuestAgentError> {
+    let policy = "/sys/devices/system/memory/auto_online_blocks";
+    session.write_file(policy, &STANDARD.encode("online")).await
+}
+
 pub(super) async fn bring_online(
     session: &mut Session,
     resource: Resource,
@@ -72,7 +83,7 @@ pub(super) async fn bring_online(
             "guest-set-memory-blocks",
             "mem-blks",
             "phys-index",
-            config.memory.0 / BLOCK.0 + PARTIAL_BLOCKS,
+            most_memory(config).0 / BLOCK.0 + PARTIAL_BLOCKS,
         ),
     };
     session.require(&[get, set]).await?;

@@ -35,6 +35,7 @@ const NUMBERS: u64 = 10_000;
 const SYNC: &str = "guest-sync-delimited";
 const OPEN: &str = "guest-file-open";
 const READ: &str = "guest-file-read";
+const WRITE: &str = "guest-file-write";
 const CLOSE: &str = "guest-file-close";
 
 pub(super) struct Session {
@@ -202,6 +203,23 @@ impl Session {
         let read = self.answer::<Read>(&read).await;
         let closed = self.answer::<IgnoredAny>(&close).await;
         read.and_then(|read| closed.map(|_| read.encoded))
+    }
+
+    /// Replaces the content of a file in the guest with `encoded`, which is in base 64.
+    pub(super) async fn write_file(
+        &mut self,
+        path: &str,
+        encoded: &str,
+    ) -> Result<(), GuestAgentError> {
+        self.require(&[OPEN, WRITE, CLOSE]).await?;
+        let handle: u64 = self.call(OPEN, json!({"path": path, "mode": "w"})).await?;
+        let write = Request::new(WRITE, &json!({"handle": handle, "buf-b64": encoded}));
+        let close = Request::new(CLOSE, &json!({"handle": handle}));
+        self.send(format!("{}{}", write.text, close.text).as_bytes())
+            .await?;
+        let written = self.answer::<IgnoredAny>(&write).await;
+        let closed = self.answer::<IgnoredAny>(&close).await;
+        written.and(closed).map(drop)
     }
 
     async fn answer<T: DeserializeOwned>(

@@ -8,7 +8,7 @@ use super::connection::Connection;
 use super::session::Refusal;
 use crate::DiskReads;
 use crate::pvesh::word;
-use vm_autoscale_model::{Mib, Moment, sanitize};
+use vm_autoscale_model::{Mib, Moment, VirtioMem, sanitize};
 
 /// One answer, or the reason why there is none.
 pub type QueryResult<T> = Result<T, String>;
@@ -22,6 +22,7 @@ pub struct Questions {
     pub disk_reads: bool,
     /// The last answer of the same QEMU process about its memory. The memory is queried again only if `max_mem` of the
     /// balloon, which includes the DIMMs (pve-qemu: virtio-balloon-improve-query-balloon.patch), differs from this total.
+    /// `max_mem` ignores virtio-mem, so that device is always queried.
     pub memory: Option<MemorySize>,
     /// A new interval in seconds at which QEMU asks the guest for its statistics.
     pub statistics_every: Option<u8>,
@@ -72,7 +73,11 @@ impl Answers {
     /// QEMU has not answered the query.
     pub fn allocated(&self) -> QueryResult<Option<Mib>> {
         let balloon = self.balloon.as_ref().map_err(String::clone)?;
-        Ok(balloon.as_ref().map(|balloon| balloon.actual))
+        let Some(balloon) = balloon else {
+            return Ok(None);
+        };
+        let memory = self.memory.as_ref().map_err(String::clone)?;
+        Ok(Some(balloon.actual + memory.growth()))
     }
 
     /// Whether the connection ended before [`Questions::SIZES`] were answered.
@@ -207,13 +212,75 @@ pub struct MemorySize {
     /// The memory in DIMMs.
     #[serde(rename = "plugged-memory", default, deserialize_with = "mib")]
     pub plugged: Mib,
+    /// Our virtio-mem device. Its memory is no part of `plugged`.
+    #[serde(skip)]
+    pub virtio_mem: Option<VirtioMem>,
 }
 
 impl MemorySize {
-    /// The sum of both.
+    /// The memory at the start with the DIMMs: `memory` in Proxmox VE.
     pub fn total(self) -> Mib {
         self.base + self.plugged
     }
+
+    /// See [`VirtioMem::growth`].
+    pub fn growth(self) -> Mib {
+        self.virtio_mem.map_or(Mib::ZERO, VirtioMem::growth)
+    }
+}
+
+/// One entry of `query-memory-devices`.
+#[derive(Deserialize)]
+struct MemoryDevice {
+    #[serde(rename = "type")]
+    kind: String,
+    data: DeviceSizes,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct DeviceSizes {
+    id: Option<String>,
+    #[serde(deserialize_with = "mib")]
+    size: Mib,
+    #[serde(default, deserialize_with = "mib")]
+    requested_size: Mib,
+    #[serde(default, deserialize_with = "mib")]
+    max_size: Mib,
+}
+
+/// Queries the memory devices of a QEMU that was started with `base`. One answer has them all, so the sizes fit together even during
+/// a plug.
+pub(super) async fn with_devices(
+    connection: &mut Connection<'_>,
+    base: Mib,
+) -> QueryResult<MemorySize> {
+    let devices: Vec<MemoryDevice> =
+        parse_answer(connection.next_query("query-memory-devices", None).await)?;
+    let mut memory = MemorySize {
+        base,
+        plugged: Mib::ZERO,
+        virtio_mem: None,
+    };
+    for MemoryDevice { kind, data } in devices {
+        if kind == "virtio-mem" && data.id.as_deref() == Some(crate::virtio_mem::ID) {
+            memory.virtio_mem = Some(VirtioMem {
+                most: data.max_size,
+                requested: data.requested_size,
+                plugged: data.size,
+            });
+        } else {
+            memory.plugged = memory.plugged + data.size;
+        }
+    }
+    Ok(memory)
+}
+
+/// Queries the memory at the start, and the memory devices.
+pub(super) async fn query_memory_size(connection: &mut Connection<'_>) -> QueryResult<MemorySize> {
+    let summary: MemorySize =
+        parse_answer(connection.query("query-memory-size-summary", None).await)?;
+    with_devices(connection, summary.base).await
 }
 
 /// Sends the queries one after the other.
@@ -227,8 +294,9 @@ pub(super) async fn collect(mut connection: Connection<'_>, questions: Questions
     let total = balloon.as_ref().ok().and_then(|it| it.as_ref()?.max_mem);
     // The balloon and the memory come from one connection, so that no DIMM is plugged between the two answers.
     let memory = match questions.memory {
+        Some(last) if last.virtio_mem.is_some() => with_devices(&mut connection, last.base).await,
         Some(last) if total == Some(last.total()) => Ok(last),
-        _ => parse_answer(connection.query("query-memory-size-summary", None).await),
+        _ => query_memory_size(&mut connection).await,
     };
     let cut_off = connection.is_closed().then_some(CutOff::AtMemory);
     let vcpus = match questions.vcpus {

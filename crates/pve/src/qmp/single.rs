@@ -3,13 +3,16 @@
 
 use std::ops::RangeInclusive;
 use std::path::Path;
+use std::time::Duration;
 
+use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
-use vm_autoscale_model::Mib;
+use vm_autoscale_model::{Mib, SizeCommands, VirtioMem};
 
 use super::answers::{
-    Balloon, MemorySize, QueryResult, Status, Vcpu, parse_answer, unless_no_device,
+    Balloon, MemorySize, QueryResult, Status, Vcpu, parse_answer, query_memory_size,
+    unless_no_device, with_devices,
 };
 use super::connection::Connection;
 use super::session::Refusal;
@@ -54,31 +57,114 @@ pub async fn query_version(socket: &Path) -> QueryResult<String> {
 /// # Errors
 /// As [`query_vcpus`].
 pub async fn query_memory(socket: &Path) -> QueryResult<MemorySize> {
-    parse_answer(query(socket, "query-memory-size-summary").await)
+    let visit = |limit| async move { query_memory_size(&mut open(socket, limit).await?).await };
+    until_whole(visit, Result::is_ok).await
 }
 
-/// Gives the balloon of the QEMU at `socket` the target `size`, as pvestatd does (pvestatd.pm: auto_ballooning), unless the
-/// memory that the guest has is outside of `expected`. Returns that memory.
+/// The memory that the guest of the QEMU at `socket` has, as in [`super::Answers::allocated`].
+///
+/// # Errors
+/// As [`query_vcpus`].
+pub async fn query_allocated(socket: &Path) -> QueryResult<Option<Mib>> {
+    let visit = |limit| async move {
+        let mut connection = open(socket, limit).await?;
+        let balloon: Option<Balloon> =
+            unless_no_device(connection.query("query-balloon", None).await)?;
+        let Some(balloon) = balloon else {
+            return Ok(None);
+        };
+        let device = query_device(&mut connection).await?;
+        Ok(Some(
+            balloon.actual + device.map_or(Mib::ZERO, VirtioMem::growth),
+        ))
+    };
+    until_whole(visit, Result::is_ok).await
+}
+
+/// Whether a snapshot with RAM or a hibernation has failed in the QEMU at `socket`. It then refuses all further ones (pve-qemu:
+/// savevm-async.c: qmp_savevm_start).
+///
+/// # Errors
+/// As [`query_vcpus`]. Only the QEMU of Proxmox VE has this query.
+pub async fn has_failed_save(socket: &Path) -> QueryResult<bool> {
+    let answer: serde_json::Value = parse_answer(query(socket, "query-savevm").await)?;
+    Ok(answer["status"] == "failed")
+}
+
+/// Leads the guest of the QEMU at `socket` towards `size`, unless the memory that it has is outside of `expected`. Returns that memory.
+///
+/// The balloon gets its target as from pvestatd (pvestatd.pm: auto_ballooning). With virtio-mem, see [`VirtioMem::commands_for`].
 ///
 /// # Errors
 /// As [`query_vcpus`]. QEMU can have the target nevertheless.
-pub async fn set_balloon(
+pub async fn set_size(
     socket: &Path,
     size: Mib,
     expected: &RangeInclusive<Mib>,
 ) -> QueryResult<Mib> {
-    let target = &format!(r#"{{"value":{}}}"#, size.bytes());
     let visit = |limit| async move {
-        let opened = Connection::open(socket, limit).await;
-        let mut connection = opened.map_err(|error| error.to_string())?;
-        let balloon: Balloon = parse_answer(connection.query("query-balloon", None).await)?;
-        if expected.contains(&balloon.actual) {
-            let set = connection.next_query("balloon", Some(target)).await;
-            parse_answer::<serde::de::IgnoredAny>(set)?;
+        let mut connection = open(socket, limit).await?;
+        let device = query_device(&mut connection).await?;
+        let Balloon { actual, .. } =
+            parse_answer(connection.next_query("query-balloon", None).await)?;
+        let has = actual + device.map_or(Mib::ZERO, VirtioMem::growth);
+        if !expected.contains(&has) {
+            return Ok(has);
         }
-        Ok(balloon.actual)
+        let commands = match device {
+            Some(device) => device.commands_for(
+                size,
+                actual,
+                query_memory_size(&mut connection).await?.total(),
+            ),
+            None => SizeCommands {
+                balloon: Some(size),
+                request: None,
+            },
+        };
+        if let Some(size) = commands.request {
+            request(&mut connection, size).await?;
+        }
+        if let Some(size) = commands.balloon {
+            let target = format!(r#"{{"value":{}}}"#, size.bytes());
+            parse_answer::<IgnoredAny>(connection.next_query("balloon", Some(&target)).await)?;
+        }
+        Ok(has)
     };
     until_whole(visit, Result::is_ok).await
+}
+
+/// Changes the request of virtio-mem in the QEMU at `socket` to `to`, if it is `from`.
+///
+/// # Errors
+/// As [`set_size`].
+pub async fn replace_request(socket: &Path, from: Mib, to: Mib) -> QueryResult<()> {
+    let visit = |limit| async move {
+        let mut connection = open(socket, limit).await?;
+        match query_device(&mut connection).await? {
+            Some(device) if device.requested == from => request(&mut connection, to).await,
+            _ => Ok(()),
+        }
+    };
+    until_whole(visit, Result::is_ok).await
+}
+
+async fn query_device(connection: &mut Connection<'_>) -> QueryResult<Option<VirtioMem>> {
+    Ok(with_devices(connection, Mib::ZERO).await?.virtio_mem)
+}
+
+async fn request(connection: &mut Connection<'_>, size: Mib) -> QueryResult<()> {
+    let (id, bytes) = (crate::virtio_mem::ID, size.bytes());
+    let arguments = format!(
+        r#"{{"path":"/machine/peripheral/{id}","property":"requested-size","value":{bytes}}}"#
+    );
+    parse_answer::<IgnoredAny>(connection.next_query("qom-set", Some(&arguments)).await).map(drop)
+}
+
+async fn open(socket: &Path, limit: Duration) -> QueryResult<Connection<'_>> {
+    Connection::open(socket, limit)
+        .await
+        .map_err(|error| error.to_string())
 }
 
 async fn query(socket: &Path, command: &'static str) -> Result<Box<RawValue>, Refusal> {

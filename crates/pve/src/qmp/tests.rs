@@ -140,7 +140,11 @@ async fn the_memory_is_queried_again_only_if_the_balloon_reports_another_total()
     for (plugged, is_queried) in [(Mib(1024), false), (Mib(512), true)] {
         let monitor = monitor(&greeting(), recorded_101());
         let base = Mib(1024);
-        let memory = Some(MemorySize { base, plugged });
+        let memory = Some(MemorySize {
+            virtio_mem: None,
+            base,
+            plugged,
+        });
         let questions = Questions {
             memory,
             ..Questions::default()

@@ -68,6 +68,7 @@ impl Node {
                     balloon_mib,
                 };
                 self.begin_migration(vm, beginning)?;
+                self.write_rrd()?;
             }
             Command::SwitchOver { vm } => self.switch_over(vm)?,
             Command::Recover { vm } => self.recover(vm)?,

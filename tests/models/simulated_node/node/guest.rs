@@ -17,6 +17,8 @@ use super::scenario::GuestSpec;
 const PAGE: f64 = 4096.0;
 /// The memory that the kernel always keeps free. An allocation that needs it starts the OOM killer.
 const MIN_FREE_MIB: f64 = 16.0;
+/// What Linux reserves as soon as it can get memory above the address 4 GiB.
+const BOUNCE_BUFFERS_MIB: f64 = 64.0;
 /// The rate at which the page cache fills from a disk, in MiB per second.
 const READ_MIB_PER_S: f64 = 300.0;
 /// The rate at which a guest swaps out and in, in MiB per second.
@@ -135,6 +137,9 @@ impl Guest {
             };
         }
         let reactions = self.react(machine, now);
+        if let Some(device) = &mut machine.virtio_mem {
+            device.advance(&self.spec, dt);
+        }
         let presses = self.move_balloon(machine, dt);
         self.use_memory(machine, demand, (now, dt, age));
         self.endure(machine, presses, (now, dt));
@@ -326,14 +331,17 @@ impl Guest {
             .filter(|_| !self.is_booting())
             .map_or(0, |balloon| balloon.inflated);
         let boot = machine.boot_memory as f64;
-        let reserved = 100.0 * MIB as f64 + 0.016 * boot;
-        ((boot + dimms as f64 - inflated as f64 - reserved) / MIB as f64).max(0.0)
+        let is_low = machine.virtio_mem.is_some() && machine.boot_memory < 3584 * MIB;
+        let bounce_buffers = if is_low { BOUNCE_BUFFERS_MIB } else { 0.0 };
+        let reserved = (100.0 + bounce_buffers) * MIB as f64 + 0.016 * boot;
+        ((boot + (dimms + machine.plugged().1) as f64 - inflated as f64 - reserved) / MIB as f64)
+            .max(0.0)
     }
 
     /// The memory of the kernel: an idle system, and the page structures of each DIMM, which are 1.6 % of it.
     fn kernel(machine: &Machine) -> f64 {
         let plugged: u64 = machine.dimms.iter().map(|dimm| dimm.size).sum();
-        60.0 + 0.016 * plugged as f64 / MIB as f64
+        60.0 + 0.016 * (plugged + machine.plugged().0) as f64 / MIB as f64
     }
 
     /// The memory that is available for processes and page cache.

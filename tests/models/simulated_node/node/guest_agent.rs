@@ -1,4 +1,5 @@
-//! The socket of qemu-guest-agent, with its commands for vCPUs (QEMU: qga/qapi-schema.json). The other commands count as
+//! The socket of qemu-guest-agent, with its commands for vCPUs and for the memory of virtio-mem (QEMU: qga/qapi-schema.json).
+//! The other commands count as
 //! blocked. QEMU accepts a client even while nothing in the guest answers.
 
 use std::path::Path;
@@ -16,6 +17,20 @@ use super::vm::Vm;
 
 /// The byte that precedes the answer to `guest-sync-delimited`, and with which a client resets the parser.
 const DELIMITER: u8 = 0xFF;
+
+/// The commands that work.
+const COMMANDS: [&str; 7] = [
+    "guest-get-vcpus",
+    "guest-set-vcpus",
+    "guest-get-memory-blocks",
+    "guest-set-memory-blocks",
+    "guest-file-open",
+    "guest-file-write",
+    "guest-file-close",
+];
+/// The file in which Linux has its policy for new memory blocks, and `online` in base 64.
+const POLICY: &str = "/sys/devices/system/memory/auto_online_blocks";
+const ONLINE: &str = "b25saW5l";
 
 /// Listens on `path` for the VM `id` until the handle is aborted.
 pub(crate) fn serve(node: &Rc<Shared>, id: u32, path: &Path) -> Result<AbortHandle> {
@@ -59,7 +74,7 @@ fn answer(vm: &mut Vm, request: &Value) -> Option<Value> {
         "guest-info" => {
             let enabled =
                 |name: &str| json!({"name": name, "enabled": true, "success-response": true});
-            json!({"version": "10.0.0", "supported_commands": (["guest-get-vcpus", "guest-set-vcpus"].map(enabled))})
+            json!({"version": "10.0.0", "supported_commands": (COMMANDS.map(enabled))})
         }
         "guest-get-vcpus" => vcpus
             .iter()
@@ -74,6 +89,33 @@ fn answer(vm: &mut Vm, request: &Value) -> Option<Value> {
                 }
             }
             wanted.len().into()
+        }
+        // One block stands for all memory of virtio-mem.
+        "guest-get-memory-blocks" => {
+            let devices = vm
+                .machine
+                .virtio_mem
+                .iter()
+                .filter(|device| device.plugged > 0);
+            devices.map(|device| json!({"phys-index": device.addr >> 27, "online": device.offline == 0})).collect()
+        }
+        "guest-set-memory-blocks" => {
+            vm.machine.virtio_mem.as_mut()?.offline = 0;
+            json!([])
+        }
+        "guest-file-open" => {
+            vm.open_file = request["arguments"]["path"].as_str().map(str::to_owned);
+            1000.into()
+        }
+        "guest-file-write" => {
+            let is_policy = vm.open_file.as_deref() == Some(POLICY)
+                && request["arguments"]["buf-b64"] == ONLINE;
+            vm.machine.virtio_mem.as_mut()?.is_told_to_online |= is_policy;
+            json!({"count": 6, "eof": false})
+        }
+        "guest-file-close" => {
+            vm.open_file = None;
+            json!({})
         }
         name => {
             return Some(

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
 
+use super::virtio_mem::VirtioMem;
+
 /// A mebibyte.
 pub(crate) const MIB: u64 = 1024 * 1024;
 /// The CPU time in which a guest brings a vCPU online. An ignored vCPU uses none.
@@ -192,6 +194,10 @@ pub(crate) struct Machine {
     pub(crate) backends: BTreeMap<String, u64>,
     /// The balloon device, if there is one.
     pub(crate) balloon: Option<Balloon>,
+    /// The virtio-mem device, if `args` has one.
+    pub(crate) virtio_mem: Option<VirtioMem>,
+    /// Whether a saved state has not fitted its volume.
+    pub(crate) has_failed_save: bool,
     /// Whether the guest runs.
     pub(crate) running: bool,
     /// Whether QEMU was started with `-S`, and the guest has never run.
@@ -229,6 +235,14 @@ impl Machine {
     /// The whole memory of the guest in bytes, including the memory in the balloon.
     pub(crate) fn ram(&self) -> u64 {
         self.boot_memory + self.dimms.iter().map(|dimm| dimm.size).sum::<u64>()
+    }
+
+    /// The memory that virtio-mem has plugged, and the part of it that is online, in bytes. [`Self::ram`] has neither.
+    pub(crate) fn plugged(&self) -> (u64, u64) {
+        let device = self.virtio_mem.as_ref();
+        device.map_or((0, 0), |device| {
+            (device.plugged, device.plugged - device.offline)
+        })
     }
 
     /// The memory outside of the balloon, in bytes.

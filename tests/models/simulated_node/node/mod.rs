@@ -32,6 +32,7 @@ pub mod scenario;
 mod start;
 mod state;
 pub mod truth;
+mod virtio_mem;
 mod vm;
 
 use std::cell::RefCell;

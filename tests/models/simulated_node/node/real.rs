@@ -296,6 +296,7 @@ fn arguments(
     // On some machines, /dev/kvm opens but boots no guest.
     let kvm = std::env::var_os("VM_AUTOSCALE_KVM");
     let accelerator = kvm.map_or(format!("tcg,thread={threads}"), |_| "kvm".to_owned());
+    let is_q35 = config.get("machine").is_some_and(|it| it.contains("q35"));
     let (options, access) = if spec.is_installed {
         ("root=/dev/vda rw systemd.debug_shell=ttyS0", "snapshot=on")
     } else {
@@ -313,7 +314,7 @@ fn arguments(
         "-accel",
         &accelerator,
         "-machine",
-        "pc",
+        if is_q35 { "q35" } else { "pc" },
         "-cpu",
         "qemu64",
         "-smp",
@@ -348,6 +349,22 @@ fn arguments(
     .map(str::to_owned)
     .into();
     let mut add = |option: &str, value: String| words.extend([option.to_owned(), value]);
+    // PCI.pm: get_pci_addr_map; pve-q35-4.0.cfg.
+    if is_q35 {
+        add(
+            "-device",
+            "i82801b11-bridge,id=pcidmi,bus=pcie.0,addr=0x1e".to_owned(),
+        );
+        add(
+            "-device",
+            "pci-bridge,id=pci.2,chassis_nr=3,bus=pcidmi,addr=0x3".to_owned(),
+        );
+    } else {
+        add(
+            "-device",
+            "pci-bridge,id=pci.2,chassis_nr=2,bus=pci.0,addr=0x1f".to_owned(),
+        );
+    }
     if machine.memory_hotplug {
         add("-m", format!("size={boot},slots=255,maxmem=524288M"));
         add(

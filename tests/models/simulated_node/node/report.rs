@@ -52,6 +52,12 @@ impl Node {
                 for (name, other) in &self.scenario.others {
                     text += &other_line(name, other, now);
                 }
+                text.extend(
+                    self.vms
+                        .values()
+                        .filter(|vm| vm.machine.incoming.is_some())
+                        .map(|vm| line_of_source(vm, now)),
+                );
             }
         }
         self.make_up(".rrd", &text)
@@ -107,6 +113,16 @@ fn other_line(name: &str, other: &OtherSpec, now: u64) -> String {
         "pve-node-9.0/{name}:86400::{now}:0.50:{}:0.050000:0:{total}:{}:0:0:{DISK}:0:0:{free}:0:0.00:0.00:0.00:0.00:0.00\n",
         other.cpus,
         total - free,
+    )
+}
+
+/// The line about a migrating `vm` from the node on which it still runs, up to its used memory.
+fn line_of_source(vm: &Vm, now: u64) -> String {
+    let memory = vm.guest.memory(&vm.machine);
+    let used = (memory.total - memory.free) as u64 * MIB;
+    let (id, name, cpus, all) = (vm.id, &vm.name, vm.machine.vcpus.len(), vm.machine.ram());
+    format!(
+        "pve-vm-9.0/{id}:3600:{name}:running:0:{now}:{cpus}:0.000000:{all}:{used}:0:0:0:0:0:0:{used}:0:0:0:0:0:0\n"
     )
 }
 
@@ -169,6 +185,11 @@ fn vm_truth(vm: &Vm) -> VmTruth {
         dimms_online_mib: (machine.dimms.iter().filter(|dimm| dimm.online))
             .map(|dimm| dimm.size / MIB)
             .sum(),
+        plugged_mib: machine.plugged().0 / MIB,
+        requested_mib: machine
+            .virtio_mem
+            .as_ref()
+            .map_or(0, |device| device.requested / MIB),
         open_requests: machine.requests.len(),
         memory_used_mib: vm.guest.anonymous + vm.guest.shared,
         total_mib: memory.total,

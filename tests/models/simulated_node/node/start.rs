@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use anyhow::{Result, ensure};
 
 use super::machine::{Balloon, Config, MIB, Machine};
+use super::virtio_mem::VirtioMem;
 
 #[cfg(test)]
 mod advised;
@@ -97,6 +98,8 @@ impl Machine {
             most_dimms: None,
             backends: BTreeMap::new(),
             balloon: None,
+            virtio_mem: None,
+            has_failed_save: false,
             running: true,
             prelaunch: false,
             incoming: None,
@@ -111,6 +114,7 @@ impl Machine {
         if memory_hotplug {
             machine.lay_out_dimms(config)?;
         }
+        machine.virtio_mem = VirtioMem::start(config, machine.boot_memory)?;
         machine.add_balloon(config);
         Ok(machine)
     }

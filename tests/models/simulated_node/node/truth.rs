@@ -94,6 +94,10 @@ pub struct VmTruth {
     /// The memory of the DIMMs that the guest has brought online, in MiB.
     #[serde(rename = "modules_online_mib")]
     pub dimms_online_mib: u64,
+    /// The memory that virtio-mem has plugged, in MiB.
+    pub plugged_mib: u64,
+    /// The memory that virtio-mem is asked to plug, in MiB.
+    pub requested_mib: u64,
     /// The number of hot-plug requests that the guest has not answered yet.
     pub open_requests: usize,
     /// The memory that the guest's processes use, including shared memory, in MiB.

@@ -37,7 +37,8 @@ pub(crate) enum Beginning {
     Settled { age_s: f64 },
     /// The guest has run on another node, and is here at once.
     Received,
-    /// The guest still runs on another node, with `balloon_mib` or else the size in its configuration.
+    /// The guest still runs on another node, with `balloon_mib` or else the size in its configuration. virtio-mem has
+    /// the part above its `memory`.
     Incoming {
         mib_per_s: f64,
         balloon_mib: Option<u64>,
@@ -80,6 +81,8 @@ pub(crate) struct Vm {
     pub(crate) guest: Guest,
     /// Whether QEMU has the port for a guest agent, and the guest has the program.
     pub(crate) has_guest_agent: bool,
+    /// The path of the file that the guest agent has opened.
+    pub(crate) open_file: Option<String>,
     /// The demand of the guest.
     pub(crate) demand: Demand,
     /// The huge pages that the balloon has partly discarded.
@@ -138,6 +141,11 @@ impl Vm {
         {
             if let Some(mib) = balloon_mib {
                 machine.set_balloon(mib.saturating_mul(MIB));
+                let growth = mib.saturating_mul(MIB).saturating_sub(machine.ram());
+                if let Some(device) = &mut machine.virtio_mem {
+                    (device.requested, device.plugged, device.is_told_to_online) =
+                        (growth, growth, true);
+                }
             }
             let age_s = -PID_FILE_AFTER_S;
             (machine.incoming, machine.running) = (Some(Incoming { mib_per_s, age_s }), false);
@@ -174,6 +182,7 @@ impl Vm {
                         .any(|part| matches!(part, "1" | "enabled=1"))
                 }),
             quitting: false,
+            open_file: None,
             holes: Default::default(),
             quota: ContainerCpuLimit::default(),
             cpu_stat: CpuStat::default(),

@@ -96,6 +96,9 @@ pub struct Guest {
     pub has_ha: bool,
     #[serde(default)]
     pub quirk: Option<Quirk>,
+    /// How a Linux VM treats virtio-mem. Without this it has `kvm: 0`, so that a preparation gives it a ceiling.
+    #[serde(default)]
+    pub plugs: Option<Plugs>,
     #[serde(default)]
     pub sibling: Option<Sibling>,
     /// The memory of the programs that always run.
@@ -122,6 +125,26 @@ pub enum Quirk {
     /// The kernel writes to all memory before a driver loads, as with `init_on_free=1`.
     ClearsMemory,
     LeavesVcpusOffline,
+}
+
+/// How a guest treats the memory of virtio-mem.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Plugs {
+    /// A stock Debian 12 with the guest agent. It leaves memory offline until the guest agent has changed that.
+    Stock,
+    /// The same, and its slab keeps a third of the plugged memory for an hour.
+    KeepsSlab,
+    /// The guest brings memory online by itself, as Debian 13 does.
+    Onlines,
+    /// A stock Debian 12 without the guest agent.
+    LeavesOffline,
+    NoDriver,
+}
+
+impl Plugs {
+    pub fn has_guest_agent(self) -> bool {
+        matches!(self, Self::Stock | Self::KeepsSlab)
+    }
 }
 
 /// A VM that never opts in, and comes from the same template as a prepared one.
@@ -460,8 +483,13 @@ impl Guest {
             Some(OwnOption::ZeroShares) => "shares: 0\n".to_owned(),
             None => String::new(),
         };
+        let (agent, kvm) = match self.plugs {
+            Some(plugs) if plugs.has_guest_agent() => ("agent: 1\n", ""),
+            None if !self.is_windows() => ("", "kvm: 0\n"),
+            _ => ("", ""),
+        };
         format!(
-            "{args}{balloon}cores: {cores}\nmemory: {memory}\n{meta}name: vm{id}\nostype: {ostype}\n{own}{tags}"
+            "{agent}{args}{balloon}cores: {cores}\n{kvm}memory: {memory}\n{meta}name: vm{id}\nostype: {ostype}\n{own}{tags}"
         )
     }
 
@@ -571,11 +599,12 @@ impl fmt::Display for Day {
                 files,
                 begins,
                 quirk,
+                plugs,
                 ..
             } = guest;
             writeln!(
                 f,
-                "  guest {id}: {config}needs {base}, files {files}, {begins:?}, quirk {quirk:?}"
+                "  guest {id}: {config}needs {base}, files {files}, {begins:?}, quirk {quirk:?}, plugs {plugs:?}"
             )?;
         }
         writeln!(

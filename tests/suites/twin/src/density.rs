@@ -54,6 +54,7 @@ fn day(seed: u64, count: u32) -> Day {
             deflates_on_oom: false,
             has_ha: true,
             quirk: None,
+            plugs: None,
             sibling: None,
             base: peak / 3,
             files: VM * 2,

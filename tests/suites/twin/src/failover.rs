@@ -123,6 +123,7 @@ fn guest(rng: &mut Rng, id: u32, is_elsewhere: bool, at: u32) -> (Guest, Option<
         deflates_on_oom: false,
         has_ha: true,
         quirk: None,
+        plugs: None,
         sibling: None,
         base,
         files: rng.choice([memory / 2, memory * 2, memory * 2]).unwrap(),

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::day::{
-    BalloonSpeed, Begins, CACHES_FILL, Command, Day, Event, Guest, System, Trouble, What,
+    BalloonSpeed, Begins, CACHES_FILL, Command, Day, Event, Guest, Plugs, System, Trouble, What,
 };
 use crate::play::Play;
 
@@ -19,6 +19,8 @@ pub struct Trial {
     pub tag: &'static str,
     pub memory: i64,
     pub balloon: BalloonSpeed,
+    /// Whether the VM grows through virtio-mem, and not below a ceiling.
+    pub plugs: bool,
     /// Whether the guest has the lock of a backup.
     pub is_locked: bool,
     /// The need before the rise, in percent of the configured size.
@@ -55,6 +57,7 @@ impl Trial {
             deflates_on_oom: false,
             has_ha: false,
             quirk: None,
+            plugs: self.plugs.then_some(Plugs::Stock),
             sibling: None,
             base: 0,
             files: self.memory * 2,
@@ -108,7 +111,9 @@ impl Trial {
 impl fmt::Display for Trial {
     /// The trial without its speed.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let kind = if self.system == System::Linux {
+        let kind = if self.plugs {
+            "VM, virtio-mem".to_owned()
+        } else if self.system == System::Linux {
             format!("VM, {} balloon", self.balloon.name)
         } else {
             "container".to_owned()

@@ -18,6 +18,7 @@ fn places() -> StartNodes {
         limits,
     };
     StartNodes {
+        virtio_mem: Default::default(),
         ceiling: None,
         here: node(32),
         others: vec![("pve2".to_owned(), node(12))],

@@ -57,6 +57,9 @@ impl Guest {
             ..Self::default()
         };
         machine.requests.clear();
+        if let Some(device) = &mut machine.virtio_mem {
+            device.reset();
+        }
         for vcpu in &mut machine.vcpus {
             (vcpu.online, vcpu.used_s) = (true, vcpu.used_s.max(BOOT_S));
         }

@@ -7,8 +7,9 @@ mod query;
 
 use serde_json::{Value, json};
 
-use super::machine::{Balloon, Machine};
+use super::machine::{Balloon, MIB, Machine};
 use super::scenario::Statistics;
+use super::virtio_mem::{BLOCK, VirtioMem};
 use super::vm::Vm;
 use devices::{device_add, device_del, object_add, object_del};
 use human::human_command;
@@ -75,6 +76,9 @@ pub(crate) fn execute(vm: &mut Vm, command: &str, arguments: &Value, now: f64) -
         "query-balloon" => query_balloon(&vm.machine),
         "query-blockstats" => Ok(query_blockstats(vm.guest.bytes_read(), vm.guest.reads())),
         "query-proxmox-support" => Ok(query_proxmox_support()),
+        "savevm-start" => save_state(vm),
+        "query-savevm" if vm.machine.has_failed_save => Ok(json!({"status": "failed"})),
+        "query-savevm" => Ok(json!({})),
         "balloon" => set_balloon(&mut vm.machine, arguments),
         "object-add" => object_add(&mut vm.machine, arguments),
         "object-del" => object_del(&mut vm.machine, arguments),
@@ -164,6 +168,17 @@ fn qom_get(vm: &Vm, arguments: &Value) -> Reply {
 
 fn qom_set(vm: &mut Vm, arguments: &Value) -> Reply {
     let (path, property) = (text(arguments, "path")?, text(arguments, "property")?);
+    let is_named = |device: &&mut VirtioMem| path.rsplit('/').next() == Some(&device.id);
+    if let Some(device) = vm.machine.virtio_mem.as_mut().filter(is_named) {
+        let size = integer(arguments, "value")?;
+        if property != "requested-size" || !size.is_multiple_of(BLOCK) || size > device.size {
+            return Err(Failure::generic(format!(
+                "'{property}' has to be multiples of 'block-size', within the memory backend"
+            )));
+        }
+        device.request(size);
+        return Ok(json!({}));
+    }
     let balloon = match &mut vm.machine.balloon {
         Some(balloon) if is_balloon(&path) => balloon,
         _ => return Err(Failure::no_device(&path)),
@@ -172,6 +187,16 @@ fn qom_set(vm: &mut Vm, arguments: &Value) -> Reply {
         return Err(no_property(&property));
     }
     balloon.polling_s = integer(arguments, "value")?;
+    Ok(json!({}))
+}
+
+/// Saves the guest at once, to a volume of twice its `memory` and 500 MiB (QemuConfig.pm: __snapshot_save_vmstate).
+fn save_state(vm: &mut Vm) -> Reply {
+    if vm.machine.has_failed_save {
+        return Err(Failure::generic("VM snapshot already started"));
+    }
+    let volume = 2 * vm.machine.ram() / MIB + 500;
+    vm.machine.has_failed_save = vm.guest.memory(&vm.machine).resident > volume as f64;
     Ok(json!({}))
 }
 

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::super::machine::{GuestStatistics, Machine, UNKNOWN};
 use super::super::scenario::Statistics;
+use super::super::virtio_mem::BLOCK;
 use super::{Reply, balloon};
 
 pub(crate) fn query_status(machine: &Machine) -> Value {
@@ -101,13 +102,28 @@ pub(crate) fn query_memory_devices(machine: &Machine) -> Value {
             },
         })
     });
-    Value::Array(dimms.collect())
+    let virtio_mem = machine.virtio_mem.iter().map(|device| {
+        json!({
+            "type": "virtio-mem",
+            "data": {
+                "memdev": format!("/objects/{}", device.memdev),
+                "id": device.id,
+                "memaddr": device.addr,
+                "node": 0,
+                "requested-size": device.requested,
+                "size": device.plugged,
+                "max-size": device.size,
+                "block-size": BLOCK,
+            },
+        })
+    });
+    Value::Array(dimms.chain(virtio_mem).collect())
 }
 
 pub(crate) fn query_memory_size_summary(machine: &Machine) -> Value {
     json!({
         "base-memory": machine.boot_memory,
-        "plugged-memory": machine.ram() - machine.boot_memory,
+        "plugged-memory": machine.ram() - machine.boot_memory + machine.plugged().0,
     })
 }
 

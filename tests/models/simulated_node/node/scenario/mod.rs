@@ -240,6 +240,12 @@ pub struct GuestSpec {
     pub releases_memory: bool,
     /// The seconds until the guest reacts to the plug or unplug of a DIMM.
     pub memory_delay_s: f64,
+    /// Whether the guest has the driver for virtio-mem.
+    pub virtio_mem_driver: bool,
+    /// Whether the guest brings the memory of virtio-mem online by itself. Debian 12 does not, and Debian 13 does.
+    pub onlines_virtio_mem: bool,
+    /// The plugged memory in MiB that the kernel's slab keeps from being unplugged. It counts as available.
+    pub slab_mib: u64,
     /// Whether the guest has a balloon driver. Without one, the balloon never moves, and there are no statistics.
     pub balloon_driver: bool,
     /// Whether the balloon service runs in a guest with a Windows `ostype`. Without it, the balloon moves, but the
@@ -285,6 +291,9 @@ impl Default for GuestSpec {
             onlines_memory: true,
             releases_memory: true,
             memory_delay_s: 0.5,
+            virtio_mem_driver: true,
+            onlines_virtio_mem: false,
+            slab_mib: 0,
             balloon_driver: true,
             balloon_service: true,
             balloon_mib_per_s: 1024.0,

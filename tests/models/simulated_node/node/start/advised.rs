@@ -118,6 +118,7 @@ fn followed(text: &str) -> Option<(Config, usize)> {
         },
     };
     let places = StartNodes {
+        virtio_mem: Default::default(),
         ceiling: None,
         here: node,
         others: Vec::new(),
@@ -138,6 +139,7 @@ fn followed(text: &str) -> Option<(Config, usize)> {
         dimms: true,
         balloon: true,
         ceiling: true,
+        ..Methods::NONE
     };
     let lines = options(text)
         .into_iter()

@@ -41,6 +41,24 @@ impl Node {
         for vm in self.vms.values_mut() {
             vm.quota = files::quota(&self.layout, vm.id).unwrap_or(vm.quota);
         }
+        let with_device = self
+            .vms
+            .values()
+            .filter(|vm| vm.machine.virtio_mem.is_some());
+        for id in Vec::from_iter(with_device.map(|vm| vm.id)) {
+            let lock = self
+                .config(id)
+                .ok()
+                .and_then(|mut config| config.remove("lock"));
+            if let Some(device) = self
+                .vms
+                .get_mut(&id)
+                .and_then(|vm| vm.machine.virtio_mem.as_mut())
+            {
+                device.is_busy =
+                    matches!(lock.as_deref(), Some("migrate" | "snapshot" | "suspending"));
+            }
+        }
         let swap = self.scenario.node.swap_mib as f64;
         for container in self.containers.values_mut() {
             container.read_limits(&self.layout, swap);

@@ -8,8 +8,8 @@ use vm_autoscale_cluster::{
 use vm_autoscale_model::ticks::{Runner, VirtualSlots};
 use vm_autoscale_model::{
     Amount, ByHand, Change, ChangeResult, ContainerLimits, Cores, FileUpdate, LiveSize, Method,
-    Mib, Outcome, OutcomeCause, Reading, Reason, Reclaimed, RunningChange, Snapshot, Source, VmId,
-    VmName,
+    Mib, Outcome, OutcomeCause, Reading, Reason, Reclaimed, RunningChange, Snapshot, Source,
+    VirtioMemStep, VmId, VmName,
 };
 
 use super::span;
@@ -66,6 +66,8 @@ struct Task {
     is_lasting: bool,
     /// Whether the balloon of a boot was above the target of this scale-up.
     is_above_target: bool,
+    /// Whether no other size has been set since.
+    is_newest: bool,
 }
 
 #[derive(Debug, Default)]
@@ -114,6 +116,7 @@ impl Runner for Executor {
             .filter(|task| task.change.vm == live.vm)
         {
             task.lowered = (!change.grows()).then_some(live.size);
+            task.is_newest = false;
         }
         let task = self.push(change, Purpose::Live, Phase::SetsLive);
         task.is_lasting = live.is_lasting;
@@ -132,6 +135,7 @@ impl Executor {
             lowered: None,
             is_lasting: false,
             is_above_target: false,
+            is_newest: true,
         })
     }
 
@@ -143,7 +147,7 @@ impl Executor {
             Purpose::Change => true,
         }) {
             let Change { vm, method, to, .. } = task.change;
-            if (vm, method) == (least.vm, least.method) && to.value() < least.size.as_f64() {
+            if vm == least.vm && least.method.includes(method) && to.value() < least.size.as_f64() {
                 (task.phase, task.until) = (Phase::Overtaken, self.now);
             }
         }
@@ -155,10 +159,25 @@ impl Executor {
             self.overtake(*keeps);
             raise(world, keeps.vm, keeps.size.0 as i64);
         }
+        for &(vm, step) in &reclaimed.virtio_mem {
+            let may_visit = !world.files.lacks_quorum && !world.has(Trouble::Pause);
+            let qemu = world.vm_mut(vm.get()).qemu.as_mut();
+            match (qemu.and_then(|qemu| qemu.virtio_mem.as_mut()), step) {
+                (Some(device), VirtioMemStep::BringOnline) if may_visit => device.bring_online(),
+                (Some(device), VirtioMemStep::Request { from, to })
+                    if device.reported().requested == from =>
+                {
+                    device.request(to)
+                }
+                _ => {}
+            }
+        }
         let now = self.now;
         self.unrecorded.retain(|_, at| now - *at < RECORDS_AGAIN);
         for &(vm, update) in &reclaimed.file_updates {
             let (method, size) = match update {
+                // The file has only the part of the balloon.
+                FileUpdate::Size(Method::VirtioMem, size) => (Method::Balloon, size),
                 FileUpdate::Size(method, size) => (method, size),
                 _ => (Method::Balloon, Mib::ZERO),
             };
@@ -347,6 +366,14 @@ impl Executor {
         let refused = |why: &str| Outcome::Refused(why.to_owned().into());
         (task.phase, task.until) = match &task.phase {
             Phase::Settles => {
+                // A move past `memory` takes two steps. A later change of the same guest has the last word.
+                if change.method == Method::VirtioMem
+                    && task.purpose == Purpose::Live
+                    && task.is_newest
+                {
+                    let set = if change.grows() { raise } else { lower };
+                    set(world, change.vm, change.to.value() as i64);
+                }
                 let reached = position(world, change)
                     .ok_or(Outcome::Unknown("not running".to_owned().into()))?;
                 let qemu = world
@@ -368,11 +395,26 @@ impl Executor {
                 let lacks =
                     (change.to.value() - reached.value()) * if change.grows() { 1.0 } else { -1.0 };
                 return match (
-                    lacks <= f64::from(change.method == Method::Balloon),
+                    lacks <= f64::from(change.method.moves_balloon()),
                     now < task.until,
                 ) {
                     (true, _) => Err(Outcome::Applied),
                     (false, true) => Ok(()),
+                    (false, false)
+                        if change.method == Method::VirtioMem
+                            && world.vm(id).config.lock.as_deref() == Some("migrate") =>
+                    {
+                        Err(skipped("the VM migrates".to_owned()))
+                    }
+                    (false, false)
+                        if change.method == Method::VirtioMem
+                            && !change.grows()
+                            && stays_plugged(world, id) > 0 =>
+                    {
+                        Err(Outcome::Partial(OutcomeCause::StaysPlugged(Mib(
+                            stays_plugged(world, id) as u64,
+                        ))))
+                    }
                     (false, false) if reached == change.from => Err(refused("no effect")),
                     (false, false) => Err(Outcome::Partial(OutcomeCause::StillMoving { reached })),
                 };
@@ -533,6 +575,14 @@ fn is_harmed(world: &World<'_>, change: &Change, since: u32) -> bool {
     container.is_some_and(|container| container.pressed_at > Some(since))
 }
 
+/// The memory that the VM `id` has not unplugged, although it is asked to.
+fn stays_plugged(world: &World<'_>, id: u32) -> i64 {
+    let qemu = world.vm(id).qemu.as_ref();
+    qemu.map_or(0, |qemu| {
+        qemu.allocated() - qemu.actual - qemu.requested_growth()
+    })
+}
+
 fn restore_soft_limit(world: &mut World<'_>, vm: VmId) {
     if let Some(container) = &mut world.vm_mut(vm.get()).container {
         container.soft_limit = container.limit;
@@ -542,8 +592,8 @@ fn restore_soft_limit(world: &mut World<'_>, vm: VmId) {
 /// Raises the target of a balloon through QEMU's monitor.
 pub(super) fn raise(world: &mut World<'_>, vm: VmId, size: i64) {
     let vm = world.vm_mut(vm.get());
-    if let Some(qemu) = vm.qemu.as_mut().filter(|qemu| qemu.actual <= size) {
-        qemu.set_balloon(size);
+    if let Some(qemu) = vm.qemu.as_mut().filter(|qemu| qemu.allocated() <= size) {
+        qemu.set_size(size);
     }
 }
 
@@ -553,9 +603,9 @@ pub(super) fn lower(world: &mut World<'_>, vm: VmId, size: i64) {
         .vm_mut(vm.get())
         .qemu
         .as_mut()
-        .filter(|qemu| qemu.actual >= size)
+        .filter(|qemu| qemu.allocated() >= size)
     {
-        qemu.set_balloon(size);
+        qemu.set_size(size);
     }
 }
 
@@ -585,7 +635,7 @@ fn settings(world: &World<'_>, change: &Change, purpose: Purpose) -> Vec<Setting
                 (limit < f64::from(config.cores)).then(|| limit.to_string()),
             )]
         }
-        Method::Balloon => {
+        Method::Balloon | Method::VirtioMem => {
             let shares = (config.shares != Some(0)).then(|| ("shares", Some("0".to_owned())));
             shares
                 .into_iter()
@@ -602,6 +652,7 @@ fn position(world: &World<'_>, change: &Change) -> Option<Amount> {
     let qemu = vm.qemu.as_ref();
     let value = match change.method {
         Method::Balloon => qemu?.actual,
+        Method::VirtioMem => qemu?.allocated(),
         Method::Dimm => qemu?.memory,
         Method::Limit => vm.container.as_ref()?.limit,
         Method::ContainerCpuLimit => {

@@ -95,6 +95,7 @@ impl CommandRun<'_, '_> {
                 settings: self.settings,
                 datacenter: Ok(Datacenter::default()),
                 places: Ok(StartNodes {
+                    virtio_mem: Default::default(),
                     ceiling: None,
                     here: StartNode {
                         cpus: Some(CPUS),

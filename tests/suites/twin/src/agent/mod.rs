@@ -121,6 +121,7 @@ impl Process {
             Command::Undo => return run.run(UndoPrepare::new(vm, true)).map(drop),
             Command::Prepare { deflate_on_oom } => {
                 let order = PrepareOrder {
+                    is_root: true,
                     vm,
                     deflate_on_oom,
                     only_needed: false,

@@ -43,6 +43,8 @@ struct Watch {
     started: Option<u32>,
     /// The last answers of the monitor: the size of the balloon, and the statistics.
     answers: Option<(u32, i64, Option<Statistics>)>,
+    /// The memory devices in these answers.
+    memory: Option<MemorySize>,
     has_new_statistics: bool,
     can_grow: bool,
     /// The product's estimate of the need, and its last result.
@@ -265,7 +267,8 @@ impl Watch {
             let stamp = |statistics: Option<Statistics>| statistics.map(|it| it.at);
             self.has_new_statistics =
                 before.is_none_or(|(.., before)| stamp(before) != stamp(qemu.statistics));
-            let given = (mib(qemu.actual), Some(memory_size(qemu)));
+            self.memory = Some(memory_size(qemu));
+            let given = (mib(qemu.allocated()), self.memory);
             self.need = qemu.statistics.map(|statistics| {
                 guest::need(
                     given,
@@ -319,7 +322,14 @@ impl Watch {
         memory.balloon.deflates_on_oom = qemu.deflates_on_oom;
         memory.resident = Reading::known(mib(resident), moment(read), Source::Cgroup);
         (memory.touched, memory.peak) = (memory.resident.clone(), Some(mib(self.peak.1)));
-        memory.offline = self.tracker.offline(memory_size(qemu));
+        let devices = self.memory.unwrap();
+        (memory.virtio_mem, memory.guest_total) =
+            (devices.virtio_mem, statistics.map(|it| mib(it.total)));
+        memory.offline = self.tracker.offline(MemorySize {
+            virtio_mem: devices.virtio_mem,
+            ..memory_size(qemu)
+        });
+        let actual = actual + devices.growth().0 as i64;
         memory.killed = self.tracker.kills();
         let is_full = statistics.is_some_and(|it| it.available - it.cache < 128);
         let reads = qemu.programs.disk_reads(qemu.cache).filter(|_| is_full);
@@ -411,6 +421,7 @@ fn memory_size(qemu: &Qemu) -> MemorySize {
     MemorySize {
         base: mib(base),
         plugged: mib(qemu.memory - base),
+        virtio_mem: qemu.virtio_mem.map(|device| device.reported()),
     }
 }
 
@@ -439,7 +450,7 @@ fn answers(qemu: &Qemu, last_update: Option<Moment>, available: Option<Mib>) -> 
         guest_stats: Ok(Some(GuestStats {
             last_update,
             available,
-            total: Some(mib(qemu.actual)),
+            total: Some(mib(qemu.allocated())),
             ..GuestStats::default()
         })),
         memory: Ok(memory_size(qemu)),
@@ -453,7 +464,7 @@ pub(super) fn vm_readings(world: &World<'_>, id: u32) -> VmReadings {
     let qemu = world.vm(id).qemu.as_ref();
     let answers = qemu.map(|qemu| {
         let (at, need) = qemu.statistics.map(|last| (last.at, last.need)).unzip();
-        let available = need.map(|need| mib(qemu.actual - need));
+        let available = need.map(|need| mib(qemu.allocated() - need));
         Ok(answers(qemu, at.map(moment), available))
     });
     VmReadings {

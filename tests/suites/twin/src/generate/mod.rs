@@ -12,7 +12,7 @@ use vm_autoscale_model::Protection;
 
 use crate::day::{
     BalloonSpeed, Begins, CACHES_FILL, Command, Day, END, Edit, Event, Guest, LARGE, OWN_USE,
-    OptOut, QEMU, SHRINKING, System, Trouble, What,
+    OptOut, Plugs, QEMU, SHRINKING, System, Trouble, What,
 };
 
 pub use administration::administered_day;
@@ -99,6 +99,25 @@ pub fn with_databases(day: &Day) -> Day {
     }
     draw.day.events.sort_by_key(|event| event.at);
     draw.day
+}
+
+/// `day` with the balloons of KVM, in which the Linux VMs can have virtio-mem. Most of them are a stock Debian 12 with the guest agent.
+pub fn with_virtio_mem(day: &Day) -> Day {
+    let (mut rng, mut day) = (Rng::with_seed(day.seed), on_kvm(day));
+    for guest in day
+        .guests
+        .iter_mut()
+        .filter(|guest| guest.system == System::Linux)
+    {
+        guest.plugs = Some(match rng.u32(..100) {
+            ..55 => Plugs::Stock,
+            55..70 => Plugs::KeepsSlab,
+            70..86 => Plugs::Onlines,
+            86..94 => Plugs::LeavesOffline,
+            _ => Plugs::NoDriver,
+        });
+    }
+    day
 }
 
 /// `day` with the balloons of KVM.
@@ -271,6 +290,7 @@ impl Draw {
                 deflates_on_oom: false,
                 has_ha: self.chance(60),
                 quirk: None,
+                plugs: None,
                 sibling: None,
                 base,
                 files: self.pick(&[512, memory / 2, memory * 2, memory * 2, memory * 2]),
@@ -297,6 +317,7 @@ impl Draw {
                 deflates_on_oom: false,
                 has_ha: self.chance(30),
                 quirk: None,
+                plugs: None,
                 sibling: None,
                 base: self.rng.i64(16..=memory / 3),
                 files: self.pick(&[64, memory / 2, memory * 2]),

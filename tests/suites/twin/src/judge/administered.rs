@@ -96,7 +96,7 @@ impl Judge {
     /// No event edits or locks a plain sibling, so its file stays the same all day.
     pub(super) fn check_siblings(&mut self, world: &World<'_>) {
         for vm in world.vms.iter().filter(|vm| vm.guest.sibling.is_some()) {
-            let (id, target) = (vm.guest.id, vm.qemu.as_ref().map(|qemu| qemu.target));
+            let (id, target) = (vm.guest.id, vm.qemu.as_ref().map(|qemu| qemu.target_size()));
             let is_reduced =
                 target.is_some_and(|target| target < vm.config.memory_given().0 as i64);
             if (is_reduced || vm.text != vm.guest.config())

@@ -32,7 +32,7 @@ impl Judge {
         let needs: i64 = world.vms.iter().map(need).sum();
         let has_deflated = |vm: &Vm<'_>| {
             let qemu = vm.qemu.as_ref().filter(|qemu| qemu.deflates_on_oom);
-            qemu.is_some_and(|qemu| qemu.used > qemu.target)
+            qemu.is_some_and(|qemu| qemu.used > qemu.target_size())
         };
         let has_arrived = |vm: &Vm<'_>| {
             let qemu = vm.qemu.as_ref().filter(|_| vm.runs());

@@ -27,7 +27,11 @@ impl Judge {
             let peak = excess.peaks.entry(vm.guest.id).or_default();
             *peak = vm.need().max(*peak);
             // The balloon of a booting VM is empty, so its target counts.
-            let size = vm.qemu.as_ref().map(|qemu| qemu.target).or(vm.usable());
+            let size = vm
+                .qemu
+                .as_ref()
+                .map(|qemu| qemu.target_size())
+                .or(vm.usable());
             let mut configured = world.largest_size(vm);
             if vm.qemu.is_some() {
                 configured += overhead_of_ceiling(configured);

@@ -274,7 +274,7 @@ impl Judge {
             vm.configured_size
         };
         let qemu = vm.qemu.as_ref();
-        let is_possible = peak <= qemu.map_or(maximum, |qemu| qemu.memory.min(maximum));
+        let is_possible = peak <= qemu.map_or(maximum, |qemu| qemu.most().min(maximum));
         self.findings.rises.push(Rise {
             vm: vm.guest.id,
             at: world.now,

@@ -51,7 +51,11 @@ fn lacks(vm: &Vm<'_>) -> i64 {
         && vm.runs()
         && !vm.is_managed()
         && !vm.config.auto_ballooning().can_lower();
-    let has = vm.qemu.as_ref().map(|qemu| qemu.target).or(vm.usable());
+    let has = vm
+        .qemu
+        .as_ref()
+        .map(|qemu| qemu.target_size())
+        .or(vm.usable());
     let configured = vm.configured_size.min(vm.next_size());
     let owed = (vm.size_until_power_cycle()).map_or(configured, |size| size.min(configured));
     match has {

@@ -91,7 +91,10 @@ fn has_size_from_before_edit(vm: &Vm<'_>) -> bool {
 
 /// The size of the balloon or the limit of a running guest.
 fn given(vm: &Vm<'_>) -> Option<i64> {
-    vm.qemu.as_ref().map(|qemu| qemu.actual).or(vm.usable())
+    vm.qemu
+        .as_ref()
+        .map(|qemu| qemu.allocated())
+        .or(vm.usable())
 }
 
 /// Whether the guest has more than it was ever configured with.

@@ -50,7 +50,7 @@ impl ScaleUps {
             let vm = world.vm(id);
             let running = vm.qemu.as_ref().map_or(0, |qemu| match resource {
                 Resource::Cpu => qemu.vcpus.into(),
-                Resource::Memory => qemu.target,
+                Resource::Memory => qemu.target_size(),
             });
             // Revert can still take a pending size back.
             let is_pending = |name| vm.configured.active(name) != vm.configured.at_next_start(name);

@@ -14,6 +14,7 @@ mod qemu;
 mod qm;
 mod rest;
 mod snapshots;
+mod virtio_mem;
 
 use std::collections::BTreeMap;
 
@@ -248,7 +249,8 @@ impl Vm<'_> {
             true => qemu.target.min(self.config.memory_given().0 as i64),
             false => qemu.target,
         };
-        self.resident().max(QEMU + size - qemu.offline(self.guest))
+        self.resident()
+            .max(QEMU + size + qemu.requested_growth() - qemu.offline(self.guest))
     }
 
     /// The configured size at the next start.
@@ -524,8 +526,8 @@ impl<'a> World<'a> {
                 self.stop(id);
                 return self.move_file(id, Place::Gone);
             }
-            (_, Some(qemu), _) => qemu
-                .step(guest, now, load)
+            (place, Some(qemu), _) => qemu
+                .step(guest, now, load, matches!(place, Place::Leaving { .. }))
                 .map(|victim| (victim, qemu.used)),
             (_, _, Some(container)) => container.step(guest, now, load),
             (_, None, None) => {

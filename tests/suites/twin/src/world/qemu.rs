@@ -1,8 +1,10 @@
 //! A running QEMU and its guest, second by second. The guest has no swap.
 
+use vm_autoscale_model::Mib;
 use vm_autoscale_pve::{Hotplug, VmConfig};
 
 use super::programs::{Programs, Victim};
+use super::virtio_mem::Device;
 use super::{Harm, Load};
 use crate::day::{Guest, QEMU, Quirk};
 
@@ -50,6 +52,7 @@ pub(crate) struct Qemu {
     /// The vCPUs that the guest uses.
     pub(crate) online: u32,
     pub(crate) has_dimms: bool,
+    pub(crate) virtio_mem: Option<Device>,
     pub(crate) deflates_on_oom: bool,
     /// The size that QEMU asks of the balloon.
     pub(crate) target: i64,
@@ -92,6 +95,10 @@ impl Qemu {
             vcpus: config.plugged_vcpus(),
             online: 0,
             has_dimms: config.hotplug.contains(&Hotplug::Memory),
+            virtio_mem: config
+                .virtio_mem
+                .zip(guest.plugs)
+                .map(|(device, plugs)| Device::new(device.size, plugs)),
             deflates_on_oom: config.deflate_on_oom == Some(true) && !guest.is_windows(),
             target: config.balloon.map_or(memory, |size| size.0 as i64),
             actual: memory,
@@ -135,6 +142,7 @@ impl Qemu {
         (self.online, self.lowered_by_edit) = (self.vcpus, None);
         (self.actual, self.rests, self.programs) = (self.memory, false, Programs::default());
         (self.measured, self.statistics) = (None, None);
+        self.virtio_mem.iter_mut().for_each(Device::reset);
         (self.cache, self.reclaimed, self.kills) = (0, 0, 0);
     }
 
@@ -153,6 +161,50 @@ impl Qemu {
 
     pub(crate) fn set_balloon(&mut self, target: i64) {
         (self.target, self.rests) = (target.min(self.memory), false);
+    }
+
+    /// Leads the guest towards `size` with the commands of the agent.
+    pub(crate) fn set_size(&mut self, size: i64) {
+        let Some(device) = &mut self.virtio_mem else {
+            return self.set_balloon(size);
+        };
+        let [size, actual, memory] = [size, self.actual, self.memory].map(|size| Mib(size as u64));
+        let commands = device.reported().commands_for(size, actual, memory);
+        if let Some(request) = commands.request {
+            device.request(request);
+        }
+        if let Some(target) = commands.balloon {
+            self.set_balloon(target.0 as i64);
+        }
+    }
+
+    pub(crate) fn requested_growth(&self) -> i64 {
+        self.virtio_mem
+            .map_or(0, |device| device.reported().requested_growth().0 as i64)
+    }
+
+    /// The memory that QEMU gives the guest, with the balloon and virtio-mem.
+    pub(crate) fn allocated(&self) -> i64 {
+        self.actual
+            + self
+                .virtio_mem
+                .map_or(0, |device| device.reported().growth().0 as i64)
+    }
+
+    /// The same once both have reached their targets.
+    pub(crate) fn target_size(&self) -> i64 {
+        self.target + self.requested_growth()
+    }
+
+    /// The most that this process can give the guest.
+    pub(crate) fn most(&self) -> i64 {
+        self.memory + self.virtio_mem.map_or(0, |device| device.most)
+    }
+
+    /// The plugged memory of virtio-mem that the guest uses.
+    fn plugged_online(&self) -> i64 {
+        self.virtio_mem
+            .map_or(0, |device| device.plugged - device.offline)
     }
 
     pub(crate) fn set_vcpus(&mut self, guest: &Guest, vcpus: u32) {
@@ -193,7 +245,7 @@ impl Qemu {
 
     /// The memory that the guest can use.
     pub(crate) fn usable(&self, guest: &Guest) -> i64 {
-        self.actual - self.offline(guest)
+        self.actual - self.offline(guest) + self.plugged_online()
     }
 
     /// The memory that the balloon can take in this second. It takes the free pages of the guest first. Linux has reported
@@ -212,11 +264,21 @@ impl Qemu {
     }
 
     /// Simulates the second `now`. Returns the victim of the guest's OOM killer.
-    pub(super) fn step(&mut self, guest: &Guest, now: u32, load: Load) -> Option<Victim> {
+    pub(super) fn step(
+        &mut self,
+        guest: &Guest,
+        now: u32,
+        load: Load,
+        is_migrating: bool,
+    ) -> Option<Victim> {
         if self.is_prelaunch {
             return None;
         }
-        let kernel = Guest::kernel(self.memory - self.offline(guest));
+        if let Some(device) = self.virtio_mem.as_mut().filter(|_| now >= self.driver_at) {
+            device.step(now, is_migrating, load.is_overloaded);
+        }
+        let plugged = self.virtio_mem.map_or(0, |device| device.plugged);
+        let kernel = Guest::kernel(self.memory + plugged - self.offline(guest));
         if now < self.driver_at {
             // The pages of an earlier boot stay on the node until the driver reports them as free.
             self.used = kernel;
@@ -288,7 +350,7 @@ impl Qemu {
         let total = if guest.is_windows() {
             self.memory
         } else if self.deflates_on_oom {
-            self.memory - self.offline(guest) - boot_memory / 64
+            self.memory + self.plugged_online() - self.offline(guest) - boot_memory / 64
         } else {
             usable - boot_memory / 64
         };

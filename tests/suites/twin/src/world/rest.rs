@@ -20,8 +20,8 @@ impl Vm<'_> {
         match (&self.qemu, &self.container) {
             (Some(qemu), _) => [
                 qemu.memory,
-                qemu.target,
-                qemu.actual,
+                qemu.target + qemu.virtio_mem.map_or(0, |device| device.requested),
+                qemu.usable(self.guest),
                 qemu.used,
                 qemu.cache,
                 qemu.resident,

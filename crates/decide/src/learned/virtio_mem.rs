@@ -1,0 +1,200 @@
+//! Finds out after each boot whether the guest uses the memory of its virtio-mem device, and keeps the request of the device right.
+//!
+//! | the device has | the agent |
+//! |---|---|
+//! | no request, and is untested in this boot | requests [`VirtioMem::TEST`] |
+//! | raised the guest's total | takes the test back |
+//! | plugged memory that is offline | lets the guest agent bring it online |
+//! | failed | leaves only the test, so that it sees a later success |
+//! | less than the request, as after a migration or a save | repeats the request |
+//! | more than the request, and has stopped unplugging | requests what it has |
+//!
+//! The test also runs beside a balloon at rest, because a VM can be reduced from its boot on. It is no part of the size, so the balloon
+//! offsets nothing.
+//!
+//! The last row matters because the driver keeps trying by itself. It would take that memory when the guest has come to need it.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::tuning::AT_REST;
+use vm_autoscale_model::{
+    CapabilityCause, FailedPlug, Mib, Moment, PlugFault, VirtioMem, VirtioMemStep, VmView,
+};
+
+/// The time within which the statistics show memory that is online.
+const SHOWS_WITHIN: Duration = Duration::from_secs(4);
+/// The time after which a request without an effect has failed.
+const FAILS_AFTER: Duration = Duration::from_secs(20);
+/// The time for which a failure must last before it can be final, also after a reboot inside the guest.
+const FAILS_FOR_GOOD_AFTER: Duration = Duration::from_secs(60);
+/// The pause between two visits to the guest agent, which can start later than the driver.
+const VISITS_EVERY: Duration = Duration::from_secs(3);
+/// The same after a failure.
+const VISITS_RARELY: Duration = Duration::from_secs(30);
+/// The least growth in which [`vm_autoscale_model::MemoryView::offline`] finds offline memory.
+const MEASURABLE: Mib = Mib(512);
+
+/// What is known about the device of one VM.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Plugging {
+    has_worked: bool,
+    /// Whether the guest has left memory offline in an earlier boot, so that the guest agent need not wait for that to show.
+    leaves_offline: bool,
+    #[serde(skip)]
+    boot: Boot,
+}
+
+/// What this process has seen since the guest booted.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+struct Boot {
+    uptime: Duration,
+    works: bool,
+    /// The memory that the balloon leaves, and the time at which it last moved.
+    balloon: Option<(Mib, Option<Moment>)>,
+    /// The guest's total with this balloon, before anything was plugged.
+    total: Option<Mib>,
+    /// The fault that the readings suggest, and the time since when.
+    suspected: Option<(PlugFault, Moment)>,
+    visited: Option<Moment>,
+}
+
+impl Plugging {
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.has_worked && !self.leaves_offline
+    }
+
+    /// Follows the reading of `vm` at `now`.
+    pub(crate) fn record_reading(&mut self, vm: &VmView, now: Moment) {
+        let (memory, boot) = (&vm.memory, &mut self.boot);
+        let uptime = vm.uptime.get().unwrap_or(boot.uptime);
+        // A reset removes the statistics.
+        if uptime < boot.uptime || vm.can.balloon.obstacle() == Some(&CapabilityCause::NoDriver) {
+            *boot = Boot::default();
+        }
+        boot.uptime = uptime;
+        let (Some(device), Some(total), None) = (
+            memory.virtio_mem,
+            memory.guest_total,
+            vm.can.balloon.obstacle(),
+        ) else {
+            return;
+        };
+        let actual = memory.balloon.actual.get().unwrap_or_default();
+        let moved = match boot.balloon {
+            Some((last, moved)) if last == actual => moved,
+            None if memory.is_balloon_empty() => None,
+            _ => Some(now),
+        };
+        boot.balloon = Some((actual, moved));
+        if moved.is_some_and(|at| now.since(at) < SHOWS_WITHIN) {
+            boot.total = None;
+        } else if device.requested + device.plugged == Mib::ZERO {
+            boot.total = Some(total);
+        }
+
+        let is_online = match boot.total {
+            _ if device.plugged == Mib::ZERO => None,
+            _ if memory.offline > Some(Mib::ZERO) => Some(false),
+            // Only the kernel's own data keep a remainder plugged.
+            _ if device.requested == Mib::ZERO => {
+                (device.plugged != VirtioMem::TEST).then_some(true)
+            }
+            Some(before) if !boot.works => Some(total >= before + Mib(VirtioMem::TEST.0 / 2)),
+            _ => memory
+                .offline
+                .filter(|_| device.growth() >= MEASURABLE)
+                .map(|_| true),
+        };
+        boot.works = is_online.unwrap_or(boot.works);
+        self.has_worked |= boot.works;
+
+        // QEMU plugs nothing during a migration or a save.
+        let is_ignored =
+            device.requested > Mib::ZERO && device.plugged == Mib::ZERO && vm.lock.is_none();
+        let fault = match is_online {
+            Some(false) => Some(PlugFault::Offline),
+            _ => (is_ignored && !boot.works).then_some(PlugFault::NoDriver),
+        };
+        let since = boot
+            .suspected
+            .filter(|(last, since)| Some(*last) == fault && *since <= now);
+        boot.suspected = since.or(fault.map(|fault| (fault, now)));
+    }
+
+    fn fault_for(&self, time: Duration, now: Moment) -> Option<PlugFault> {
+        let (fault, since) = self.boot.suspected?;
+        (now.since(since) >= time).then_some(fault)
+    }
+
+    /// The reason why the guest does not use plugged memory, if that is certain.
+    pub(crate) fn failure(&self, now: Moment) -> Option<FailedPlug> {
+        Some(FailedPlug {
+            fault: self.fault_for(FAILS_AFTER, now)?,
+            has_worked: self.has_worked,
+            has_booted: self.boot.uptime >= VmView::LONGEST_BOOT
+                && self.fault_for(FAILS_FOR_GOOD_AFTER, now).is_some(),
+        })
+    }
+
+    /// The next step for the device of `vm`, which `may_grow` by it or not, and whose size has `rested` for this long.
+    pub(crate) fn next_step(
+        &mut self,
+        vm: &VmView,
+        may_grow: bool,
+        rested: Duration,
+        now: Moment,
+    ) -> Option<VirtioMemStep> {
+        let device = vm.memory.virtio_mem?;
+        let (has_failed, boot) = (self.failure(now).is_some(), self.boot);
+        let is_offline = self.fault_for(SHOWS_WITHIN, now) == Some(PlugFault::Offline);
+        self.leaves_offline |= is_offline;
+        let pause = if has_failed {
+            VISITS_RARELY
+        } else {
+            VISITS_EVERY
+        };
+        let is_visit_due = boot
+            .visited
+            .map_or(self.leaves_offline && !boot.works, |at| {
+                is_offline && now.since(at) >= pause
+            });
+        if may_grow && is_visit_due && vm.lock.is_none() {
+            self.boot.visited = Some(now);
+            return Some(VirtioMemStep::BringOnline);
+        }
+
+        let mut changes = vm.running_changes.iter();
+        if changes.any(|change| change.method.moves_balloon()) {
+            return None;
+        }
+        let VirtioMem {
+            requested, plugged, ..
+        } = device;
+        let to = if requested == VirtioMem::TEST {
+            // Without the earlier total, as after a restart of the agent, the test has no result.
+            let is_open = may_grow && !boot.works && boot.total.is_some();
+            if !is_open {
+                Mib::ZERO
+            } else {
+                Some(requested).filter(|_| plugged < requested && !has_failed)?
+            }
+        } else if has_failed && device.growth() <= vm.memory.offline.unwrap_or_default() {
+            VirtioMem::TEST
+        } else if requested > plugged {
+            requested
+        } else if device.growth() > requested && rested >= AT_REST {
+            plugged
+        } else {
+            let may_test =
+                may_grow && vm.lock.is_none() && !vm.memory.auto_ballooning().can_lower();
+            (may_test && !boot.works && requested == Mib::ZERO && boot.total.is_some())
+                .then_some(VirtioMem::TEST)?
+        };
+        Some(VirtioMemStep::Request {
+            from: requested,
+            to,
+        })
+    }
+}

@@ -1,0 +1,24 @@
+//! The sentences about virtio-mem.
+
+use std::fmt;
+
+use crate::PlugFault;
+
+/// The disadvantages of the device (API2/Qemu.pm: check_vm_modify_config_perm; QemuConfig.pm: __snapshot_save_vmstate).
+pub const VIRTIO_MEM_COSTS: [&str; 2] = [
+    "only root can change `args`, Terraform must ignore it, and a move to another cluster needs `vm-autoscale prepare --undo` first",
+    "a snapshot with RAM or a hibernation can fail while the VM is grown, and then blocks all snapshots until a power cycle; if you \
+     need them, set `memory.method: balloon`",
+];
+
+impl fmt::Display for PlugFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NoDriver => "the guest has no working driver for virtio-mem (the module virtio_mem)",
+            Self::Offline => {
+                "the guest leaves plugged memory offline (qemu-guest-agent with `agent: 1`, or the kernel option \
+                 memhp_default_state=online, would bring it online)"
+            }
+        })
+    }
+}

@@ -1,0 +1,130 @@
+//! Capacity to grow through a virtio-mem device, which leaves `memory` as it is.
+
+use super::{Adviser, Methods, StartNodes, ceiling};
+use crate::virtio_mem::{Conflict, Device, conflict};
+use crate::{TargetSize, VmConfig};
+use vm_autoscale_model::{Mib, Resource};
+
+/// What the settings say about virtio-mem.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum VirtioMemUse {
+    /// The device stays as it is, and does not count.
+    Ignored,
+    /// Another method is chosen, so the device goes.
+    Excluded,
+    /// A VM that can have the device gets it, unless it has a ceiling.
+    Preferred,
+    /// The VM grows only through the device.
+    Required,
+}
+
+/// `memory`, `balloon` and `shares` of a VM without its ceiling.
+pub type PlainMemory = (Mib, Option<Mib>, Option<u32>);
+
+/// A change of our device in `args`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DeviceChange {
+    /// The VM gets this device.
+    Set(Device),
+    /// The device is taken out.
+    Remove,
+}
+
+impl DeviceChange {
+    /// The device after the change.
+    pub fn device(self) -> Option<Device> {
+        match self {
+            Self::Set(device) => Some(device),
+            Self::Remove => None,
+        }
+    }
+}
+
+/// `config` with the `plain` options.
+pub(super) fn without_ceiling(config: &VmConfig, plain: Option<PlainMemory>) -> VmConfig {
+    let mut config = config.clone();
+    if let Some(plain) = plain {
+        (config.memory, config.balloon, config.shares) = plain;
+    }
+    config
+}
+
+/// The device for `growth` in a VM with `config`.
+fn device_for(config: &VmConfig, places: &StartNodes, growth: Mib) -> Result<Device, Conflict> {
+    if let Some(conflict) = conflict(config, places.here.limits) {
+        return Err(conflict);
+    }
+    if !config.is_linux() && config.virtio_mem.is_none() {
+        return Err(Conflict::System);
+    }
+    Device::for_growth(config, growth, places.virtio_mem)
+}
+
+impl Methods {
+    /// Whether a VM that starts with `config` grows through virtio-mem, and not below a ceiling.
+    pub fn choose_virtio_mem(self, config: &VmConfig, places: &StartNodes) -> bool {
+        match self.virtio_mem {
+            VirtioMemUse::Ignored | VirtioMemUse::Excluded => false,
+            VirtioMemUse::Required => true,
+            VirtioMemUse::Preferred if config.virtio_mem.is_some() => {
+                conflict(config, places.here.limits).is_none()
+            }
+            VirtioMemUse::Preferred => {
+                config.configured_options().most_memory() == config.memory
+                    && places.virtio_mem.is_default
+                    && device_for(config, places, Mib(1)).is_ok()
+            }
+        }
+    }
+
+    /// The most memory that the device lets a VM with `config` have.
+    pub(super) fn most_by_virtio_mem(self, config: &VmConfig, places: &StartNodes) -> Option<Mib> {
+        let device = config
+            .virtio_mem
+            .filter(|_| conflict(config, places.here.limits).is_none());
+        (self.choose_virtio_mem(config, places))
+            .then(|| config.memory + device.map_or(Mib::ZERO, |it| it.size))
+    }
+}
+
+impl Adviser<'_> {
+    /// Advises a device that reaches the wish. It replaces the ceiling that the VM has instead of the `plain` options.
+    pub(super) fn advise_virtio_mem(&mut self, wish: TargetSize, plain: Option<PlainMemory>) {
+        let (places, advice) = (self.places, &mut self.advice);
+        let plain = plain.filter(|(memory, ..)| *memory < self.config.memory);
+        let mut config = without_ceiling(&self.config, plain);
+        let (most, cap) = ceiling::within_nodes(places, wish.memory);
+        let growth = most.saturating_sub(config.memory);
+        let has = config.virtio_mem.map_or(Mib::ZERO, |device| device.size);
+        if growth > has {
+            match device_for(&config, places, growth) {
+                Ok(device) if device.size > has => config.virtio_mem = Some(device),
+                Ok(_) => {}
+                Err(why) => return advice.refuse(Resource::Memory, "more memory", why.to_string()),
+            }
+        }
+        if config != self.config {
+            advice.virtio_mem = config.virtio_mem.map(DeviceChange::Set);
+            advice.plain_memory = plain.filter(|_| advice.virtio_mem.is_some());
+        }
+        if advice.virtio_mem.is_some() {
+            advice.resources.insert(Resource::Memory);
+            self.config = config;
+        }
+        let reached = self.config.memory + self.config.configured_options().virtio_mem;
+        if reached < wish.memory {
+            let why = cap
+                .filter(|_| reached >= most)
+                .unwrap_or_else(|| Conflict::AddressBits.to_string());
+            advice.refuse(Resource::Memory, &format!("memory above {reached}"), why);
+        }
+    }
+
+    /// Takes the device out of a VM that has one.
+    pub(super) fn remove_virtio_mem(&mut self) {
+        if self.config.virtio_mem.take().is_some() {
+            self.advice.virtio_mem = Some(DeviceChange::Remove);
+            self.advice.resources.insert(Resource::Memory);
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! A virtio-mem device in `args`, and the driver of Linux for it. All figures are those of real guests in QEMU 10.
+
+use anyhow::{Context, Result, ensure};
+
+use super::machine::{Config, MIB};
+use super::scenario::GuestSpec;
+use super::start::extra_arguments;
+
+const GIB: u64 = 1024 * MIB;
+/// The unit of the device.
+pub(crate) const BLOCK: u64 = 2 * MIB;
+/// The speeds of the driver, in MiB per second.
+const PLUGS: f64 = 6000.0;
+const UNPLUGS: f64 = 1000.0;
+/// The driver stops plugging when this much is offline.
+const MOST_OFFLINE: u64 = GIB;
+/// The blocks with data of the kernel that stay after an unplug, once the guest has had more than [`USED_FROM`].
+const REMAINDER: u64 = 8 * MIB;
+const USED_FROM: u64 = 128 * MIB;
+/// The seconds after which the driver repeats what QEMU has refused.
+const RETRIES_AFTER_S: f64 = 50.0;
+
+/// The device with its driver. Sizes in bytes.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct VirtioMem {
+    /// The device id, and that of its backend.
+    pub(crate) id: String,
+    pub(crate) memdev: String,
+    /// The address in the guest, and the most that can be plugged.
+    pub(crate) addr: u64,
+    pub(crate) size: u64,
+    pub(crate) requested: u64,
+    pub(crate) plugged: u64,
+    /// The part of `plugged` that the guest does not use.
+    pub(crate) offline: u64,
+    /// Whether somebody has written `online` to `auto_online_blocks` since the boot.
+    pub(crate) is_told_to_online: bool,
+    /// Whether a migration or a save is running.
+    pub(crate) is_busy: bool,
+    /// The seconds until the driver tries again.
+    rests_s: f64,
+    has_remainder: bool,
+}
+
+/// The value of `key` in the first argument that starts with `name`.
+fn property<'a>(config: &'a Config, name: &str, key: &str) -> Option<&'a str> {
+    let argument = extra_arguments(config).find(|word| word.starts_with(name))?;
+    argument
+        .split(',')
+        .find_map(|part| part.strip_prefix(key)?.strip_prefix('='))
+}
+
+fn bytes(text: &str) -> Option<u64> {
+    let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let unit = [("M", MIB), ("G", GIB)]
+        .into_iter()
+        .find(|(name, _)| *name == unit)?
+        .1;
+    Some(number.parse::<u64>().ok()? * unit)
+}
+
+impl VirtioMem {
+    /// The device of a QEMU that starts with `config` and `memory`, if it has one. The errors are those of QEMU.
+    pub(crate) fn start(config: &Config, memory: u64) -> Result<Option<Self>> {
+        let of_device = |key| property(config, "virtio-mem-pci,", key);
+        let Some((id, memdev)) = of_device("id").zip(of_device("memdev")) else {
+            return Ok(None);
+        };
+        let maxmem = property(config, "maxmem=", "maxmem").and_then(bytes);
+        let maxmem = maxmem.context("the configuration is not prepared for memory devices")?;
+        let size = property(config, "memory-backend-ram,", "size").and_then(bytes);
+        let size = size.context("property 'size' of the backend is not set")?;
+        ensure!(
+            maxmem >= memory,
+            "invalid value of maxmem: maximum memory size must be at least the initial memory size"
+        );
+        ensure!(
+            maxmem - memory >= size,
+            "not enough space for memory devices"
+        );
+
+        // hw/i386/pc.c: pc_get_device_memory_range. The range for PCI devices follows.
+        let is_q35 = config.get("machine").is_some_and(|it| it.contains("q35"));
+        let (split_at, low) = if is_q35 {
+            (2816 * MIB, 2 * GIB)
+        } else {
+            (3584 * MIB, 3 * GIB)
+        };
+        let high = if memory < split_at { 0 } else { memory - low };
+        let start = (4 * GIB + high).next_multiple_of(GIB);
+        let end = start + maxmem - memory;
+        let cpu = config.get("cpu").map_or("", String::as_str);
+        let bits = cpu
+            .split(',')
+            .find_map(|part| part.strip_prefix("phys-bits=")?.parse().ok());
+        ensure!(
+            end + 32 * GIB <= 1 << bits.unwrap_or(40_u32),
+            "phys-bits too low"
+        );
+        let addr = of_device("memaddr")
+            .and_then(|text| u64::from_str_radix(text.strip_prefix("0x")?, 16).ok());
+        let addr = addr.unwrap_or(start);
+        ensure!(
+            start <= addr && addr + size <= end,
+            "can't add memory device, usable range for memory devices is exceeded"
+        );
+        Ok(Some(Self {
+            id: id.to_owned(),
+            memdev: memdev.to_owned(),
+            addr,
+            size,
+            ..Self::default()
+        }))
+    }
+
+    /// Sets the request, which wakes the driver even if the value is the same.
+    pub(crate) fn request(&mut self, size: u64) {
+        (self.requested, self.rests_s) = (size, 0.0);
+    }
+
+    /// A reset unplugs everything, and keeps the request.
+    pub(crate) fn reset(&mut self) {
+        (self.plugged, self.offline, self.rests_s) = (0, 0, 0.0);
+        (self.is_told_to_online, self.has_remainder) = (false, false);
+    }
+
+    /// Lets the driver work for `dt` seconds. It unplugs memory that programs use, too.
+    pub(crate) fn advance(&mut self, spec: &GuestSpec, dt: f64) {
+        self.rests_s -= dt;
+        if !spec.virtio_mem_driver || self.requested == self.plugged || self.rests_s > 0.0 {
+            return;
+        }
+        let step = |speed: f64| ((speed * dt * MIB as f64) as u64).next_multiple_of(BLOCK);
+        if self.is_busy {
+            self.rests_s = RETRIES_AFTER_S;
+        } else if self.requested > self.plugged {
+            let mut more = (self.requested - self.plugged).min(step(PLUGS));
+            if !spec.onlines_virtio_mem && !self.is_told_to_online {
+                more = more.min(MOST_OFFLINE - self.offline);
+                self.offline += more;
+            }
+            self.plugged += more;
+        } else {
+            let online = self.plugged - self.offline;
+            self.has_remainder |= online > USED_FROM;
+            let stays = if self.has_remainder {
+                REMAINDER.max(spec.slab_mib * MIB).min(online)
+            } else {
+                0
+            };
+            let less = (self.plugged - self.requested.max(stays)).min(step(UNPLUGS));
+            self.plugged -= less;
+            self.offline = self.offline.saturating_sub(less);
+        }
+    }
+}

@@ -1,0 +1,336 @@
+//! virtio-mem on bad days, with other guests than the stock one, and beside the ceiling.
+
+use nix::sys::signal::Signal;
+use serde_json::json;
+use vm_autoscale_model::Mib;
+use vm_autoscale_pve::VmConfig;
+use vm_autoscale_pve::virtio_mem::{Device, Support};
+
+use crate::support::scenario::Curve;
+use crate::support::virtio_mem::{FILE, stock};
+use crate::support::{Daemon, Node, Vm, eventually, eventually_within, pause};
+
+fn with_method(method: &str) -> String {
+    FILE.replace("max: 300%", &format!("max: 300%, method: {method}"))
+}
+
+fn reload(node: &Node, daemon: &Daemon, file: &str) {
+    node.write_config(file);
+    daemon.signal(Signal::SIGHUP);
+}
+
+/// The value of `option` at the next start of VM 101.
+fn next(node: &Node, option: &str) -> Option<String> {
+    let lines = vm_autoscale_pve::config_file::ConfigLines::new(&node.conf(101));
+    lines.at_next_start(option).map(str::to_owned)
+}
+
+/// The arguments that let a stock VM grow by 8 GiB.
+fn device() -> Device {
+    Device::for_growth(
+        &VmConfig::parse("memory: 4096"),
+        Mib::gib(8),
+        Support::default(),
+    )
+    .unwrap()
+}
+
+fn has_device(node: &Node) -> bool {
+    next(node, "args").is_some_and(|args| args.contains("virtio-mem-pci"))
+}
+
+fn grown(vm: Vm, mib: f64) -> (Node, Daemon) {
+    let node = Node::with([vm]);
+    let daemon = node.with_virtio_mem();
+    node.await_test_of_virtio_mem();
+    node.rise_to(mib);
+    (node, daemon)
+}
+
+fn assert_no_alarm(daemon: &Daemon) {
+    let log = daemon.log();
+    let is_alarm = |line: &&str| {
+        (line.contains("WARN") || line.contains("ERROR")) && !line.contains("qm reboot 101")
+    };
+    assert_eq!(log.lines().find(is_alarm), None, "{log}");
+}
+
+#[test]
+fn a_grown_guest_gets_its_memory_again_after_a_reboot_and_boots_without_it_after_a_power_cycle() {
+    let (node, daemon) = grown(stock(), 6000.0);
+    reload(&node, &daemon, &FILE.replace("down: 3s", "down: 1h"));
+    node.fall();
+    let size = node.vm(101).requested_mib;
+    node.reboot_inside(101);
+    eventually("the guest boots", || node.vm(101).plugged_mib == 0);
+    eventually("the memory is online again", || {
+        node.vm(101).total_mib > 3800.0 + size as f64
+    });
+
+    node.qm(["reboot", "101"]).succeeded();
+    node.await_boot(101);
+    let vm = node.vm(101);
+    assert!(
+        vm.total_mib < 4096.0 && vm.memory_mib == 4096 && vm.oom_kills == 0,
+        "{vm:?}"
+    );
+}
+
+#[test]
+fn a_rise_from_a_reclaimed_size_empties_the_balloon_first() {
+    let node = Node::with([stock()]);
+    let daemon = node.with_virtio_mem();
+    node.await_test_of_virtio_mem();
+    reload(&node, &daemon, &FILE.replace("min: 100%, ", ""));
+    eventually("memory is reclaimed", || node.vm(101).balloon_mib < 2500);
+    node.rise_to(6000.0);
+    node.fall();
+    eventually("memory is reclaimed again", || {
+        let vm = node.vm(101);
+        assert!(vm.plugged_mib < 64 || vm.balloon_mib == 4096, "{vm:?}");
+        vm.balloon_mib < 2500
+    });
+}
+
+#[test]
+fn the_balloon_never_makes_up_for_slab_and_a_later_attempt_unplugs_it() {
+    let (node, daemon) = grown(stock().guest(|guest| guest.slab_mib = 1066), 6500.0);
+    reload(&node, &daemon, &FILE.replace("min: 100%, ", ""));
+    node.fall();
+    daemon.says("cannot give up");
+    eventually("the request is withdrawn", || {
+        node.vm(101).requested_mib == 1066
+    });
+    assert_eq!(node.vm(101).balloon_target_mib, 4096);
+
+    node.behave(101, |guest| guest.slab_mib = 0);
+    eventually_within(
+        std::time::Duration::from_secs(120),
+        "the rest is unplugged",
+        || node.vm(101).plugged_mib < 64,
+    );
+    assert_no_alarm(&daemon);
+}
+
+#[test]
+fn a_plug_during_a_migration_is_no_error_and_follows_right_afterwards() {
+    let node = Node::with([stock()]);
+    let daemon = node.with_virtio_mem();
+    node.await_test_of_virtio_mem();
+    node.speed(1.0);
+    node.set_conf(101, "lock", Some("migrate"));
+    node.set_load(101, |load| load.memory_mib = Curve::Constant(3700.0));
+    eventually("the agent asks for memory", || {
+        node.vm(101).requested_mib > 0
+    });
+    // The change ends after ten seconds.
+    pause(std::time::Duration::from_secs(12));
+    assert_eq!(node.vm(101).plugged_mib, 0);
+
+    node.set_conf(101, "lock", None);
+    // The driver itself would wait for 50 s.
+    eventually_within(
+        std::time::Duration::from_secs(25),
+        "the memory is plugged",
+        || node.vm(101).plugged_mib > 0,
+    );
+    assert_no_alarm(&daemon);
+}
+
+#[test]
+fn a_grown_vm_counts_with_its_plugged_memory_while_it_arrives() {
+    let node = Node::shaped(
+        |scenario| {
+            drop(
+                scenario
+                    .others
+                    .insert("pve2".to_owned(), Default::default()),
+            )
+        },
+        [],
+    );
+    node.write_config(FILE);
+    node.place_on("pve2", stock().set("args", device()).uses_memory(9000.0));
+    let daemon = node.daemon();
+    let can_start = |state: &serde_json::Value| state["room"]["can_start"].as_f64();
+    daemon.eventually("the node is counted", |state| can_start(state).is_some());
+    let before = can_start(&daemon.state().unwrap()).unwrap();
+    node.begin_migration(101, 1.0, Some(10240));
+    daemon.eventually("the VM counts", |state| {
+        can_start(state) < Some(before - 9000.0)
+    });
+}
+
+#[test]
+fn an_auto_ballooned_vm_gets_zero_shares_before_anything_is_plugged() {
+    let node = Node::with([stock().balloon(3800)]);
+    let _daemon = node.with_virtio_mem();
+    eventually("the guest is tested", || node.vm(101).requested_mib > 0);
+    assert_eq!(next(&node, "shares").as_deref(), Some("0"));
+    node.rise_to(5000.0);
+    assert_eq!(next(&node, "memory").as_deref(), Some("4096"));
+}
+
+#[test]
+fn a_release_unplugs_what_the_guest_does_not_need() {
+    let (node, daemon) = grown(stock(), 5500.0);
+    reload(&node, &daemon, &FILE.replace("down: 3s", "down: 1h"));
+    node.fall();
+    daemon.eventually("the need is low", |state| {
+        state["vms"][0]["memory"]["need"].as_f64() < Some(2000.0)
+    });
+    node.agent(["release", "101"]).succeeded();
+    eventually("the memory is unplugged", || node.vm(101).plugged_mib < 64);
+    assert_eq!(node.vm(101).balloon_mib, 4096);
+}
+
+/// A VM that has run with the device for ten minutes, as a clone without a record does.
+fn with_device(vm: Vm) -> Node {
+    Node::with([vm.set("args", device()).up_for(600.0)])
+}
+
+#[test]
+#[ignore = "slow: waits for the test of the device to fail for good"]
+fn a_guest_in_which_virtio_mem_has_never_worked_gets_a_ceiling() {
+    let guests = [
+        (
+            stock().guest(|guest| guest.virtio_mem_driver = false),
+            "no working driver",
+        ),
+        (stock().without("agent"), "leaves plugged memory offline"),
+    ];
+    let nodes = guests.map(|(vm, why)| {
+        let node = with_device(vm);
+        node.write_config(FILE);
+        let daemon = node.daemon();
+        (node, daemon, why)
+    });
+    for (node, daemon, why) in nodes {
+        eventually_within(
+            std::time::Duration::from_secs(150),
+            "the device is given up",
+            || !has_device(&node),
+        );
+        daemon.says("Run `qm reboot 101`.");
+        assert_eq!(daemon.log().matches(why).count(), 1, "{}", daemon.log());
+        node.qm(["reboot", "101"]).succeeded();
+        node.await_boot(101);
+        assert_eq!((node.vm(101).memory_mib, has_device(&node)), (12288, false));
+    }
+}
+
+#[test]
+fn with_the_method_in_the_file_every_screen_names_a_missing_driver() {
+    let node = with_device(stock().guest(|guest| guest.virtio_mem_driver = false));
+    node.write_config(&with_method("virtio-mem"));
+    let daemon = node.daemon();
+    let line = "memory can reach 4 of the 12 GiB that you allow: the guest has no working driver for virtio-mem";
+    daemon.says(line);
+    eventually("doctor agrees", || {
+        node.agent(["doctor", "101"])
+            .stdout
+            .contains("no working driver")
+    });
+    assert!(has_device(&node));
+}
+
+#[test]
+fn a_clone_grows_without_a_record_or_a_maximum() {
+    let node = with_device(stock().tags("autoscale"));
+    node.write_config("");
+    let _daemon = node.daemon();
+    node.await_test_of_virtio_mem();
+    node.rise_to(6000.0);
+}
+
+#[test]
+fn an_option_that_does_not_go_with_the_device_takes_it_out_before_the_next_start() {
+    let node = with_device(stock().tags("autoscale"));
+    node.write_config("");
+    let daemon = node.daemon();
+    node.qm(["set", "101", "--cpu", "kvm64,phys-bits=36"])
+        .succeeded();
+    eventually("the device is taken out", || !has_device(&node));
+    daemon.says("too few address bits for virtio-mem");
+    node.qm(["reboot", "101"]).succeeded();
+}
+
+#[test]
+fn a_ceiling_stays_with_auto_and_each_method_converts_with_one_power_cycle() {
+    let node = Node::with([stock()]);
+    node.write_config(&with_method("balloon"));
+    let daemon = node.daemon();
+    let power_cycle = |memory: &str, device: bool| {
+        eventually("the options are pending", || {
+            next(&node, "memory").unwrap() == memory && has_device(&node) == device
+        });
+        node.qm(["reboot", "101"]).succeeded();
+        node.await_boot(101);
+    };
+    power_cycle("12288", false);
+    reload(&node, &daemon, &FILE.replace("300%", "400%"));
+    power_cycle("16384", false);
+
+    reload(&node, &daemon, &with_method("virtio-mem"));
+    power_cycle("4096", true);
+    assert_eq!(
+        [next(&node, "balloon"), next(&node, "shares")],
+        [None, None]
+    );
+    node.await_test_of_virtio_mem();
+
+    reload(&node, &daemon, &with_method("balloon"));
+    power_cycle("12288", false);
+}
+
+#[test]
+fn the_default_waits_for_older_agents_and_maxmem_follows_the_narrowest_node() {
+    let node = Node::with([stock()]);
+    node.write_config(&FILE.replace("prepare: true, ", ""));
+    let _daemon = node.daemon();
+    let report = |more: &str| {
+        let text = format!(
+            r#"{{"version":1,"agent":"0.6.0","running":true,"started":0,"written":0,"config":"","problem":null{more}}}"#
+        );
+        std::fs::create_dir_all(node.path("etc/pve/nodes/pve2")).unwrap();
+        node.write("etc/pve/vm-autoscale/nodes/pve2.json", &text);
+    };
+    report("");
+    let preview = node.agent(["prepare", "101"]).stdout;
+    assert!(
+        preview.contains("memory 12288") && !preview.contains("virtio-mem"),
+        "{preview}"
+    );
+
+    report(r#","address_bits":39"#);
+    let done = node
+        .agent(["prepare", "101", "--yes", "--terraform"])
+        .stdout;
+    for price in [
+        "only root can change `args`",
+        "snapshot with RAM",
+        "kvm_arguments",
+    ] {
+        assert!(done.contains(price), "{done}");
+    }
+    assert!(next(&node, "args").unwrap().starts_with("-m maxmem=128G "));
+}
+
+#[test]
+fn doctor_names_the_way_out_of_a_failed_snapshot() {
+    let (node, _daemon) = grown(
+        stock().section("[before]\nmemory: 4096\nvmstate: local:vm-101-state-before\n"),
+        9500.0,
+    );
+    assert!(
+        node.agent(["doctor", "101"])
+            .stdout
+            .contains("the VM has snapshots with RAM")
+    );
+    node.monitor(101).get("savevm-start", json!({}));
+    let found = node.agent(["doctor", "101"]).stdout;
+    assert!(
+        found.contains("hibernation has failed") && found.contains("qm reboot 101"),
+        "{found}"
+    );
+}
