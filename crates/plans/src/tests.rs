@@ -15,8 +15,8 @@ use files::Files;
 use vm_autoscale_cluster::{OwnedConfig, authorize, config_path, record_intent};
 use vm_autoscale_model::Stored;
 use vm_autoscale_model::{
-    Actor, AdminLimits, Amount, Bound, MemoryAccount, NodeName, RequestedLimits, Resource,
-    Settings, Size, SizesSet, VmId,
+    Actor, AdminLimits, Amount, Bound, MemoryAccount, MemoryMethod, NodeName, RequestedLimits,
+    Resource, Settings, Size, SizesSet, VmId,
 };
 use vm_autoscale_observe::VmReadings;
 use vm_autoscale_preparation::{Record, Resize};
@@ -428,6 +428,7 @@ fn prepare_ends_auto_ballooning_only_if_the_node_has_the_memory() {
     let commits = |free, just_stopped| {
         let mut node = Node::with(&format!("balloon: 2048\n{PLAIN}"))
             .free(free)
+            .with_method(MemoryMethod::Balloon)
             .answering(Mib(8192));
         node.account().just_stopped = Mib(just_stopped);
         let mut command = prepare_for_12_gib();

@@ -117,7 +117,7 @@ pub async fn query_guest_memory_with(
 }
 
 /// Sends `questions` to the QEMU at `socket`. Each connection ends within `limit` (usually [`BORROW`]). A slow QEMU gets
-/// up to five connections, one after the other.
+/// up to six connections, one after the other.
 ///
 /// The answers are independent: if one query fails or exceeds the limit, the other answers stay valid.
 ///

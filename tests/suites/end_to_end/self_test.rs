@@ -100,7 +100,15 @@ fn a_change_counts_only_if_the_guest_sees_it() {
     let mut test = booting(&node);
     assert!(node.conf(VM).contains("kvm: 1\n"));
     // The guest keeps the second CPU.
-    for (cpus, memory) in [(1, 960), (1, 448), (1, 960), (2, 960), (2, 960)] {
+    for (cpus, memory) in [
+        (1, 960),
+        (1, 448),
+        (1, 960),
+        (1, 1472),
+        (1, 968),
+        (2, 960),
+        (2, 960),
+    ] {
         let line = format!("noise\r\n{{\"Ok\":{{\"cpus\":{cpus},\"memory\":{memory}}}}}\r\n");
         eventually("the self-test reads the console", || {
             assert!(test.is_alive(), "{}", test.log());
@@ -110,6 +118,7 @@ fn a_change_counts_only_if_the_guest_sees_it() {
                 .is_ok()
         });
     }
+    test.says("PASS plug memory: the guest sees 1 CPU and 1.44 GiB");
     test.says("PASS add a vCPU: the guest sees 2 CPUs and 960 MiB");
     test.says("FAIL remove a vCPU: the VM has stopped; the guest sees 2 CPUs");
     assert_clean(&node);

@@ -152,7 +152,7 @@ fn a_grown_vm_counts_with_its_plugged_memory_while_it_arrives() {
     node.write_config(FILE);
     node.place_on("pve2", stock().set("args", device()).uses_memory(9000.0));
     let daemon = node.daemon();
-    let can_start = |state: &serde_json::Value| state["room"]["can_start"].as_f64();
+    let can_start = |state: &serde_json::Value| state["host"]["room"]["can_start"].as_f64();
     daemon.eventually("the node is counted", |state| can_start(state).is_some());
     let before = can_start(&daemon.state().unwrap()).unwrap();
     node.begin_migration(101, 1.0, Some(10240));
@@ -290,7 +290,7 @@ fn the_default_waits_for_older_agents_and_maxmem_follows_the_narrowest_node() {
     let _daemon = node.daemon();
     let report = |more: &str| {
         let text = format!(
-            r#"{{"version":1,"agent":"0.6.0","running":true,"started":0,"written":0,"config":"","problem":null{more}}}"#
+            r#"{{"version":1,"agent":"0.6.0","running":true,"started":"2026-12-01T00:00:00Z","written":"2026-12-01T00:00:00Z","config":"","problem":null{more}}}"#
         );
         std::fs::create_dir_all(node.path("etc/pve/nodes/pve2")).unwrap();
         node.write("etc/pve/vm-autoscale/nodes/pve2.json", &text);

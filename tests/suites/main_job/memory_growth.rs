@@ -71,7 +71,7 @@ fn a_ceiling_is_lowered_until_it_fits_and_doctor_warns_when_it_has_ceased_to() {
     let neighbour = |id| Vm::stock(id).memory(8192);
     let vms = [Vm::stock(101).memory(4096), neighbour(102)];
     let node = Node::shaped(|scenario| scenario.node.memory_mib = 24 * 1024, vms);
-    node.write_config("select: {vms: [101]}\nvms: {101: {memory: {max: 800%}}}");
+    node.write_config("select: {vms: [101]}\nvms: {101: {memory: {max: 800%, method: balloon}}}");
     let daemon = node.daemon();
     daemon.eventually("the agent has decided", |state| state["vms"].is_array());
     let run = node.agent(["prepare", "101", "--deflate-on-oom", "--yes"]);

@@ -235,7 +235,7 @@ grows_to() {
   [ $((used + 400)) -le "$(guest total_mib)" ] || used=$((used - 100))
   echo "{\"do\": \"load\", \"vm\": 117, \"load\": {\"cpu\": $1, \"memory_mib\": $used}}" >"$order.new"
   mv "$order.new" "$order.json"
-  [ "$(guest vcpus_online)" -ge "$1" ] && [ "$(guest balloon_mib)" -ge "$2" ]
+  [ "$(guest vcpus_online)" -ge "$1" ] && [ $(($(guest balloon_mib) + $(guest plugged_mib))) -ge "$2" ]
 }
 
 # Follows the README's quick start with the package $1, for a stock VM of 2 cores and 4 GiB.
@@ -273,7 +273,7 @@ it_keeps_a_grown_vm_over_an_upgrade_and_can_undo_its_preparation() {
   same "$(guest oom_kills)" 0
   inside "$node/usr/sbin/qm" shutdown 117
   inside vm-autoscale --root "$node" release 117 --undo-prepare
-  inside "$node/usr/sbin/qm" config 117 | grep -E '^(cores|vcpus|memory|balloon|shares|hotplug):' >"$work/options"
+  inside "$node/usr/sbin/qm" config 117 | grep -E '^(args|cores|vcpus|memory|balloon|shares|hotplug):' >"$work/options"
   same "$(cat "$work/options")" $'cores: 2\nmemory: 4096'
 }
 

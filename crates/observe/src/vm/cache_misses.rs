@@ -181,6 +181,11 @@ mod tests {
                     actual,
                     max_mem: None,
                 })),
+                memory: Ok(vm_autoscale_pve::qmp::MemorySize {
+                    base: actual,
+                    plugged: Mib::ZERO,
+                    virtio_mem: None,
+                }),
                 guest_stats: Ok(Some(stats)),
                 disk_reads: misses.is_due.then_some(Ok(DiskReads {
                     bytes: read.0 << 20,

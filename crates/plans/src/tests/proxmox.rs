@@ -22,7 +22,18 @@ impl Node {
         let own = this.settings.profiles.get_mut("default").unwrap();
         let twice = Percentage::try_from("200%".to_owned()).ok();
         (own.relative.cpu_max, own.relative.memory_max) = (twice, twice);
-        this
+        this.with_method(MemoryMethod::Balloon)
+    }
+
+    /// The same node with this `memory.method`.
+    pub(super) fn with_method(mut self, method: MemoryMethod) -> Self {
+        self.settings
+            .profiles
+            .get_mut("default")
+            .unwrap()
+            .memory
+            .method = method;
+        self
     }
 
     /// The same node with `prepare: true`.

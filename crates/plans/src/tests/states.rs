@@ -2,6 +2,7 @@
 
 use super::proxmox::ORIGINAL;
 use super::*;
+use vm_autoscale_pve::VmConfig;
 
 type Step = fn(&Node);
 
@@ -121,8 +122,15 @@ fn playbook(node: &Node) {
 }
 
 fn scale(node: &Node, words: &str) {
+    // What virtio-mem plugs never reaches the file.
+    let has_device = node.guest().config.virtio_mem.is_some();
     if has_agent(node) {
-        node.scale(words);
+        node.scale(
+            words
+                .strip_suffix(" balloon=6000")
+                .filter(|_| has_device)
+                .unwrap_or(words),
+        );
     }
 }
 
@@ -143,17 +151,40 @@ fn size(node: &Node) -> (u64, u64) {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn in_each_state_each_event_leaves_the_vm_the_size_of_a_plain_one() {
-    let mut faults = Vec::new();
+    play_table(MemoryMethod::Balloon);
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn with_virtio_mem_each_event_leaves_the_vm_the_memory_options_of_a_plain_one() {
+    play_table(MemoryMethod::Auto);
+}
+
+/// `memory`, `balloon` and `shares` at the next start, without the agent's scaling.
+fn memory_options(node: &Node) -> (Mib, Option<Mib>, Option<u32>) {
+    let guest = node.guest();
+    let next = guest.config.next_as_configured(&guest.configured);
+    (next.memory, next.balloon, next.shares)
+}
+
+fn play_table(method: MemoryMethod) {
+    let (mut faults, plugs) = (Vec::new(), method == MemoryMethod::Auto);
     for config in [ORIGINAL.to_owned(), format!("balloon: 1024\n{ORIGINAL}")] {
         for ((state, before), (event, steps)) in STATES
             .iter()
             .flat_map(|it| EVENTS.iter().map(move |event| (it, event)))
         {
             let (ours, plain) = (
-                Node::with_range(&config, 64).automatic(),
+                Node::with_range(&config, 64)
+                    .with_method(method)
+                    .automatic(),
                 Node::with_range(&config, 64),
             );
-            // Whether the last step of the event has changed the file.
+            let ceilings = |node: &Node| {
+                let next = node.guest().config.next().clone();
+                (next.cores, (!plugs).then_some(next.memory))
+            };
+            // Whether the last step of the event has changed an option that can be a ceiling.
             let [ours_changed, plain_changed] = [&ours, &plain].map(|node| {
                 let mut changed = Vec::new();
                 let snapshot: Step = |it| it.snapshot("s0");
@@ -163,9 +194,9 @@ fn in_each_state_each_event_leaves_the_vm_the_size_of_a_plain_one() {
                     .chain(*steps)
                     .chain([&(cycle as Step)])
                 {
-                    let text = node.guest().text;
+                    let before = ceilings(node);
                     step(node);
-                    changed.push(text != node.guest().text);
+                    changed.push(before != ceilings(node));
                     if has_agent(node) {
                         node.settle();
                     }
@@ -173,21 +204,34 @@ fn in_each_state_each_event_leaves_the_vm_the_size_of_a_plain_one() {
                 changed[changed.len() - 2]
             });
             // An edit to the very values of a ceiling leaves no trace, and a copy has no line from the moment of an undo.
-            if event.ends_with("and doubling") && plain_changed && !ours_changed
-                || *state == "undo pending" && event.starts_with("a clone")
-            {
+            let is_unseen = event.ends_with("and doubling") && plain_changed && !ours_changed;
+            if is_unseen && plugs {
+                assert_eq!(memory_options(&ours), memory_options(&plain), "{state}");
+            }
+            if is_unseen || *state == "undo pending" && event.starts_with("a clone") {
                 continue;
             }
             let ((cores, memory), wanted) = (size(&ours), size(&plain));
             // Only the notes of a reduced copy name its size, and they raise nothing.
             let is_unconfirmed = state.starts_with("reduced") && event.starts_with("a clone");
-            let has_size = cores == wanted.0 && (wanted.1..wanted.1 + 512).contains(&memory);
+            // A VM without a balloon gets one, which reports its need.
+            let is_plain = memory_options(&ours) == memory_options(&plain)
+                || memory_options(&plain).1 == Some(Mib::ZERO) && memory == wanted.1;
+            let has_size = cores == wanted.0
+                && if plugs {
+                    is_plain
+                } else {
+                    (wanted.1..wanted.1 + 512).contains(&memory)
+                };
             let (findings, text) = (ours.findings(), ours.guest().text);
             let is_prepared = ours.guest().preparation(&ours.files).unwrap().is_prepared();
             undo(&ours);
             ours.power_cycle();
-            let is_restored = size(&ours) == wanted && ours.guest().configured.shares.is_none();
-            let is_in_notes = text.contains("<!-- vm-autoscale prepared");
+            let is_restored = size(&ours) == wanted
+                && ours.guest().config.args.is_none()
+                && ours.guest().configured.shares.is_none();
+            let is_in_notes = text.contains("<!-- vm-autoscale prepared")
+                || VmConfig::parse(&text).next().virtio_mem.is_some();
             if !(is_unconfirmed || has_size && findings.is_empty())
                 || !is_restored
                 || is_in_notes != is_prepared

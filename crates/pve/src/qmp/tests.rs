@@ -60,7 +60,7 @@ fn answer(body: &Value) -> String {
 }
 
 /// The answers of a recording, in the order of the agent's queries. `which` are their positions in the recording.
-fn recorded(text: &str, which: [Option<usize>; 5]) -> Vec<String> {
+fn recorded(text: &str, which: [Option<usize>; 6]) -> Vec<String> {
     let recording: Value = serde_json::from_str(text).unwrap();
     let list = recording.as_object().unwrap().values().next().unwrap();
     let empty = json!({"error": {"class": "GenericError", "desc": "not recorded"}});
@@ -73,7 +73,7 @@ fn recorded(text: &str, which: [Option<usize>; 5]) -> Vec<String> {
 
 fn recorded_101() -> Vec<String> {
     let text = include_str!("../../../../tests/data/recordings/qmp-balloon-and-guest-stats.json");
-    recorded(text, [Some(0), Some(2), Some(1), Some(6), Some(3)])
+    recorded(text, [Some(0), Some(2), Some(1), Some(6), Some(5), Some(3)])
 }
 
 fn greeting() -> String {
@@ -121,7 +121,7 @@ async fn a_recorded_guest_reports_everything() {
 
     // The connection was closed after exactly these commands, so other clients can use the monitor.
     let asked = monitor.asked.await.unwrap();
-    assert_eq!(asked.len(), 6);
+    assert_eq!(asked.len(), 7);
     assert_eq!(asked[0], "qmp_capabilities");
 }
 
@@ -158,9 +158,28 @@ async fn the_memory_is_queried_again_only_if_the_balloon_reports_another_total()
 }
 
 #[tokio::test]
+async fn virtio_mem_adds_to_the_size_of_the_guest_and_not_to_its_memory() {
+    let device = json!({"type": "virtio-mem", "data": {"id": "vmas", "size": 1_u64 << 30, "requested-size": 1_u64 << 31, "max-size": 1_u64 << 32}});
+    let mut script = recorded_101();
+    script[4] =
+        answer(&json!({"return": {"base-memory": 1_u64 << 31, "plugged-memory": 1_u64 << 30}}));
+    script[5] = answer(&json!({"return": [device]}));
+    let monitor = monitor(&greeting(), script);
+    let answers = query_monitor(&monitor.socket, LONG).await.unwrap();
+    assert_eq!(answers.allocated(), Ok(Some(Mib(3072))));
+    let memory = answers.memory.unwrap();
+    assert_eq!(
+        (memory.total(), memory.virtio_mem.unwrap().requested),
+        (Mib(2048), Mib(2048))
+    );
+}
+
+#[tokio::test]
 async fn a_recorded_vm_without_balloon_device_is_an_answer_and_no_error() {
     let text = include_str!("../../../../tests/data/recordings/qmp-no-balloon-device.json");
-    let script = recorded(text, [None, Some(1), Some(0), None, Some(2)]);
+    let mut script = recorded(text, [None, Some(1), Some(0), None, None, Some(2)]);
+    // The devices are not queried after the summary has failed.
+    script.remove(5);
     let monitor = monitor(&greeting(), script);
     let answers = query_monitor(&monitor.socket, LONG).await.unwrap();
     assert_eq!(answers.balloon, Ok(None));
@@ -278,7 +297,7 @@ async fn a_slow_qemu_answers_all_queries_and_no_connection_exceeds_the_limit() {
     // While a blocking task runs, only the monitor advances the virtual time.
     let (_running, ended) = std::sync::mpsc::channel::<()>();
     tokio::task::spawn_blocking(move || ended.recv_timeout(LONG));
-    for (delay_ms, connections) in [(1, 1), (45, 4)] {
+    for (delay_ms, connections) in [(1, 1), (45, 5)] {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("101.qmp");
         let listener = UnixListener::bind(&socket).unwrap();
@@ -373,7 +392,7 @@ async fn answers_of_the_wrong_shape_are_errors_each_for_itself() {
     let mut script = recorded_101();
     script[1] = answer(&json!({"return": {"status": 7, "running": "yes"}}));
     script[2] = answer(&json!({"return": {"stats": {"stat-total-memory": -1}, "last-update": 1}}));
-    script[5] = answer(&json!({"return": [{"cpu-index": 0}]}));
+    script[6] = answer(&json!({"return": [{"cpu-index": 0}]}));
     let monitor = monitor(&greeting(), script);
     let answers = query_monitor(&monitor.socket, LONG).await.unwrap();
     assert!(answers.status.is_err() && answers.guest_stats.is_err());

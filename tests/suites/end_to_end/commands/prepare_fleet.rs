@@ -7,7 +7,7 @@ use crate::support::scenario::Curve;
 use crate::support::{Daemon, Node, QUICK, Vm, eventually};
 
 pub(super) const LIMITS: &str =
-    "profiles:\n  default:\n    cpu: {max: 200%}\n    memory: {max: 150%}\n";
+    "profiles:\n  default:\n    cpu: {max: 200%}\n    memory: {max: 150%, method: balloon}\n";
 
 /// The balloon of a [`plain`] VM that is prepared for [`LIMITS`]: its size, plus the memory that its kernel needs for the ceiling.
 pub(super) const PREPARED_SIZE: u64 = 4151;
@@ -318,8 +318,8 @@ fn each_vm_of_a_selection_gets_only_what_its_limits_need_and_what_is_safe() {
     node.qm(["set", "104", "--memory", "4096"]).succeeded();
     node.write_config(
         "vms:
-  103: {memory: {max: 150%}}
-  104: {memory: {max: 150%}}
+  103: {memory: {max: 150%, method: balloon}}
+  104: {memory: {max: 150%, method: balloon}}
   105: {cpu: {max: 200%}}
   106: {cpu: {max: 200%}}
 ",

@@ -17,7 +17,7 @@ profiles:
   default:
     prepare: true
     cpu: {max: 200%}
-    memory: {max: 200%}
+    memory: {max: 200%, method: balloon}
   shrinking:
     watch_first: 0s
     hand_hold: 0s

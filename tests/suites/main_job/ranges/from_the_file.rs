@@ -74,7 +74,7 @@ fn the_file_a_reload_and_one_reboot_are_enough_and_one_command_undoes_them() {
 #[test]
 fn a_reverted_preparation_is_repeated_only_for_another_range() {
     let node = large_node([101, 102].map(|id| Vm::stock(id).tags("autoscale-grow")));
-    let config = "profiles: {grow: {prepare: true, memory: {max: 200%}}}";
+    let config = "profiles: {grow: {prepare: true, memory: {max: 200%, method: balloon}}}";
     let daemon = start(&node, config);
     for id in [101, 102] {
         await_line(&daemon, id, "qm reboot");

@@ -114,7 +114,8 @@ fn got(node: &Node, id: u32) -> Got {
     let vm = node.vm(id);
     Got {
         cores: vm.cpu_limit.unwrap_or(f64::MAX).min(vm.vcpus_online.into()),
-        memory: vm.balloon_mib,
+        // A few blocks stay after an unplug.
+        memory: vm.balloon_mib + vm.plugged_mib.min(vm.requested_mib),
         usable: vm.total_mib - 300.0,
         kills: vm.oom_kills,
     }

@@ -124,7 +124,7 @@ fn a_preparation_raises_no_minimum_and_is_no_manual_edit() {
 #[test]
 fn a_request_above_eight_times_the_size_is_capped_once() {
     let node = large_node([Vm::stock(101).memory(1024)]);
-    let daemon = start(&node, "");
+    let daemon = start(&node, "profiles: {default: {memory: {method: balloon}}}");
     let text = run(&node, "manage 101 --max-memory 16G --prepare")
         .succeeded()
         .stdout;
@@ -146,7 +146,10 @@ fn the_advice_for_a_starved_vm_keeps_its_maximums() {
         .tags("autoscale")
         .cpu(3.5)
         .uses_memory(3700.0)]);
-    let _daemon = start(&node, "vms: {101: {cpu: {max: 8}, memory: {max: 16GiB}}}");
+    let _daemon = start(
+        &node,
+        "vms: {101: {cpu: {max: 8}, memory: {max: 16GiB, method: balloon}}}",
+    );
     eventually("the report advises only the preparation", || {
         run(&node, "report 101 --output-format json").json()["guests"][0]["next"][0]["command"]
             == "vm-autoscale manage 101 --prepare"

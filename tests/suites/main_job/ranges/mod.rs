@@ -20,7 +20,7 @@ vms:
   101:
     prepare: true
     cpu: {min: 2, max: 8}
-    memory: {min: 2GiB, max: 16GiB}
+    memory: {min: 2GiB, max: 16GiB, method: balloon}
 ";
 
 fn large_node(vms: impl IntoIterator<Item = Vm>) -> Node {
