@@ -60,7 +60,7 @@ fn a_preparation_raises_no_minimum_and_is_no_manual_edit() {
     ]);
     let daemon = start(
         &node,
-        "vms: {106: {cpu: {min: 1, max: 8, method: cpulimit}}}",
+        "profiles: {default: {memory: {method: balloon}}}\nvms: {106: {cpu: {min: 1, max: 8, method: cpulimit}}}",
     );
     for line in [
         "101 --max-memory 12G",
