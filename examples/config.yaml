@@ -85,10 +85,12 @@ profiles:
       # When memory goes below the configured size: always or when_needed. auto follows "shrink" of the
       # profile.
       shrink: auto
-      # auto     the balloon, and DIMMs above the limit of the balloon; the option "memory" of a container
-      # balloon  the balloon only
-      # dimm     DIMMs only; guests rarely give them back
-      # off      the agent does not change memory
+      # auto        the balloon, and above it virtio-mem or DIMMs if the VM has them; the option "memory" of a container. A new
+      #             preparation uses virtio-mem where it can, and otherwise a ceiling
+      # virtio-mem  the balloon, and above "memory" a virtio-mem device in "args"; a preparation replaces a ceiling with it
+      # balloon     the balloon only; a preparation raises "memory" to the maximum, as a ceiling. For snapshots with RAM
+      # dimm        DIMMs only; guests rarely give them back
+      # off         the agent does not change memory
       method: auto
       # Whether DIMMs are also unplugged. A guest can refuse that, and needs 3 s or more for each DIMM; the
       # VM is locked in that time.
@@ -115,11 +117,11 @@ profiles:
     prepare: false
 
     # The use of the QEMU guest agent in a Linux VM with "agent: 1". It starts no program in the guest.
-    # auto    bring plugged vCPUs online in a managed VM
+    # auto    bring plugged vCPUs and the memory of virtio-mem online in a managed VM
     # off     none
     # read    read /proc/meminfo of a VM without balloon statistics every 70 seconds, for the report and the history. A VM
     #         that is not managed has the value of its own section or of the profile default
-    # online  also bring plugged vCPUs and DIMMs online in a managed VM
+    # online  both, and also bring DIMMs online
     guest_agent: auto
 
     # The minimum time between two changes of a resource of a VM, 0s to 24h.
@@ -235,7 +237,8 @@ profiles:
       # For a container: a quarter, at least 256 MiB.
       # A guest with less than 1GiB keeps all of its memory.
       min: 4GiB
-      # The maximum memory. Default: the VM's "memory". For more, such as 150%, a VM needs `vm-autoscale prepare`.
+      # The maximum memory. Default: the VM's "memory", plus all that its virtio-mem device holds. For more, such as 150%,
+      # a VM needs `vm-autoscale prepare`.
       max: 64GiB
     cooldown: {down: 1h}
     priority: 200

@@ -204,7 +204,7 @@ fn offers(vms: &[VmFindings]) -> String {
     let offer = |(gain, guests): (&Gain, Vec<VmId>)| {
         let gain = match gain {
             Gain::Vcpus => "CPU hotplug, to change vCPUs live",
-            Gain::Memory => "a higher memory ceiling, to grow while running",
+            Gain::Memory => "virtio-mem or a memory ceiling, to grow while running",
             Gain::Balloon => "a balloon device, to measure memory usage",
         };
         format!(

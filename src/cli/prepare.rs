@@ -20,11 +20,12 @@ use vm_autoscale_record::logging;
 /// Show or set the options that let VMs grow while they run
 ///
 /// A VM can grow only up to the cores and memory that it was started with. If its maximum is above its configured size, a
-/// Linux VM gets CPU hotplug and higher values for cores and memory. The options vcpus and balloon keep it at its configured
-/// size until it needs more. Memory can grow to eight times the configured size. Memory hotplug is added only with
-/// memory.method: dimm.
+/// Linux VM gets CPU hotplug and more cores, while vcpus keeps it at its configured size. For memory, it gets a virtio-mem
+/// device in args. If it cannot have one, or with memory.method: balloon, it gets a ceiling instead: up to eight times its
+/// memory, and a balloon at its configured size. Memory hotplug is added only with memory.method: dimm.
 ///
-/// The guest agent brings new vCPUs online; without it, most Linux guests need a udev rule. With cpu.method: cpulimit, the VM gets
+/// The guest agent brings new vCPUs and memory online; without it, most Linux guests need a udev rule for vCPUs, and Debian 12
+/// the kernel option memhp_default_state=online for virtio-mem. With cpu.method: cpulimit, the VM gets
 /// more cores and a CPU limit at its present size instead. That needs nothing in the guest and also serves Windows, but the
 /// guest is throttled, and licences can count all cores.
 ///

@@ -201,7 +201,7 @@ fn thresholds(root: &mut Section<'_>, converter: &mut Converter) {
 
 fn hotplug(root: &mut Section<'_>, converter: &mut Converter) {
     let hotplug = root.value::<Flag>("auto_configure_hotplug");
-    let why = "the agent sets CPU hotplug and a higher memory ceiling once, instead of memory hotplug; each VM then needs one power cycle";
+    let why = "the agent sets CPU hotplug and virtio-mem or a ceiling once, instead of memory hotplug; each VM then needs one power cycle";
     let why = hotplug.as_ref().filter(|it| it.value.0).map(|_| why);
     converter.value(
         hotplug.as_ref(),

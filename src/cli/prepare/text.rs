@@ -277,7 +277,7 @@ fn remarks(prepared: &Prepared) -> impl Iterator<Item = (&'static str, String)> 
         )
     });
     let self_sizing = raises_memory_ceiling(prepared).then(|| {
-        let recipe = "see \"Programs that size themselves\" in `man vm-autoscale-guests`";
+        let recipe = "see \"Programs that size themselves\" in `man vm-autoscale-ceiling`";
         ("Java and databases", recipe.to_owned())
     });
     let device = (prepared.virtio_mem == Some(VirtioMemChange::Added))

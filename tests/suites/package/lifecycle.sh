@@ -208,7 +208,7 @@ it_has_maintainer_scripts_that_may_run_twice() {
 }
 
 it_has_manual_pages_that_format_without_complaint() {
-  for page in man1/vm-autoscale.1 man5/vm-autoscale.yaml.5 man7/vm-autoscale-{cluster,guests,notifications}.7; do
+  for page in man1/vm-autoscale.1 man5/vm-autoscale.yaml.5 man7/vm-autoscale-{ceiling,cluster,guests,methods,notifications}.7; do
     dpkg-deb --fsys-tarfile "$DEB" | tar -xO "./usr/share/man/$page.gz" | gunzip |
       MANWIDTH=80 man --warnings -l - 2>&1 >"$work/page" | does_not_say .
     says '^NAME' <"$work/page"

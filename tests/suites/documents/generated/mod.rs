@@ -69,6 +69,11 @@ fn the_manual_pages_of_the_guides_are_up_to_date() {
             "what vm\\-autoscale can change live in each kind of guest",
         ),
         (
+            "methods",
+            "how vm\\-autoscale resizes a running VM, in detail",
+        ),
+        ("ceiling", "memory growth of a VM without virtio\\-mem"),
+        (
             "cluster",
             "how the agents of a Proxmox VE cluster work together",
         ),
