@@ -7,19 +7,24 @@ use clap::{Arg, Command};
 use super::table::wrapped;
 
 /// The headings of the help with their commands. A command that only a service or a package's script runs is in no group.
-const GROUPS: [(&str, &[&str]); 5] = [
+const GROUPS: [(&str, &[&str]); 2] = [
     (
         "Scale guests",
-        &["manage", "prepare", "status", "pause", "resume", "release"],
+        &["check-config", "manage", "pause", "resume", "release"],
     ),
-    ("Find out why", &["explain", "history", "doctor", "top"]),
-    ("Find the right sizes", &["report", "rightsize"]),
-    ("Plan and bill", &["backtest", "ledger"]),
-    ("Set up", &["check-config", "notify-test", "import-config"]),
+    ("Find out why", &["status", "explain", "history", "doctor"]),
 ];
 
-/// The commands that `--help` lists and `-h` does not.
-const RARE_COMMANDS: [&str; 5] = ["trends", "limits", "hint", "apply", "make-room"];
+/// The groups that `--help` lists and `-h` does not.
+const RARE_GROUPS: [(&str, &[&str]); 4] = [
+    ("Find the right sizes", &["report", "rightsize", "trends"]),
+    ("Plan and bill", &["backtest", "ledger"]),
+    ("Set up", &["prepare", "notify-test", "import-config"]),
+    (
+        "For special cases",
+        &["top", "limits", "hint", "apply", "make-room"],
+    ),
+];
 
 /// The options that `--help` shows and `-h` does not, in every command that has them.
 const RARE_OPTIONS: [&str; 15] = [
@@ -44,7 +49,7 @@ const RARE_OPTIONS: [&str; 15] = [
 pub(super) fn arranged(program: Command) -> Command {
     let styles = program.get_styles();
     let (header, literal) = (*styles.get_header(), *styles.get_literal());
-    let names = GROUPS.iter().flat_map(|(_, names)| names.iter());
+    let names = (GROUPS.iter().chain(&RARE_GROUPS)).flat_map(|(_, names)| names.iter());
     let width = names.map(|name| name.len()).max().unwrap_or(0);
     let group = |(heading, names): (&str, &[&str])| {
         let mut text = format!("{header}{heading}:{header:#}");
@@ -61,14 +66,13 @@ pub(super) fn arranged(program: Command) -> Command {
         }
         text
     };
-    let rare = group(("For special cases", &RARE_COMMANDS));
+    let rare = RARE_GROUPS.map(group).join("\n\n");
     let groups = GROUPS.map(group).join("\n\n");
     let template = format!(
         "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{groups}{{after-help}}\n\n\
          {header}Options:{header:#}\n{{options}}\n\n\
          `vm-autoscale COMMAND --help` explains a command. To let a guest grow, give it a\n\
-         range in /etc/vm-autoscale/config.yaml, or run:\n  \
-         vm-autoscale manage VMID --max-cpu 400% --max-memory 200% --prepare"
+         range in /etc/vm-autoscale/config.yaml; `man vm-autoscale-guests` shows how."
     );
     program
         .after_help("`vm-autoscale --help` and `man vm-autoscale` list more commands.")
