@@ -14,6 +14,7 @@ use super::testbed::{Testbed, run, set_load};
 use pve_sim::node::scenario::{Curve, Load, Ramp, VmSpec};
 use pve_sim::node::truth::VmTruth;
 use vm_autoscale::cli::wrapped;
+use vm_autoscale_model::VirtioMem;
 
 const VM: u32 = 101;
 /// A Debian VM as Proxmox VE creates it, with the guest agent.
@@ -22,11 +23,11 @@ const VCPUS: u32 = 2;
 /// The configuration of the quick start.
 const FILE: &str = "\
 select:
-  vms: [101]
+  vms: [100-999999999]
 vms:
   101:
     prepare: true
-    cpu: {max: 400%}
+    cpu: {max: 200%}
     memory: {max: 200%}
 ";
 /// The default policy keeps a peak for at least 30 minutes, and no setting shortens that. So the VM grows with the
@@ -44,7 +45,7 @@ profiles:
 
 /// The cores and the MiB that the guest needs without and with the load.
 const IDLE: (f64, f64) = (0.2, 600.0);
-const BUSY: (f64, f64) = (6.0, 5200.0);
+const BUSY: (f64, f64) = (3.0, 5200.0);
 /// The speed at which its programs allocate memory, in MiB a second.
 const RATE: f64 = 300.0;
 /// The time for which the charts show each steady state.
@@ -90,7 +91,7 @@ pub(super) async fn show(screen: &mut Screen) -> Result<()> {
     };
     rise.prepare().await?;
     rise.began = Some(Instant::now());
-    let configured = rise.stay().await?.balloon_mib;
+    rise.stay().await?;
 
     let ramp = Ramp {
         from: IDLE.1,
@@ -99,7 +100,7 @@ pub(super) async fn show(screen: &mut Screen) -> Result<()> {
         after_s: 0.0,
     };
     set_load(rise.testbed.root(), VM, load(BUSY.0, Curve::Ramp(ramp)))?;
-    rise.note("The load rises to 6 cores and 5 GiB. The journal says:");
+    rise.note("The load rises to 3 cores and 5 GiB. The journal says:");
     rise.until(|vm| vm.cpu_used >= BUSY.0 * 0.98 && vm.memory_used_mib >= BUSY.1 * 0.98)
         .await?;
     rise.stay().await?;
@@ -115,7 +116,7 @@ pub(super) async fn show(screen: &mut Screen) -> Result<()> {
         "The load ends. By default, the VM keeps its size for 30 minutes to a few hours. The demo now switches to \
          settings that do not wait.",
     );
-    rise.until(|vm| vm.vcpus_online == VCPUS && vm.balloon_mib <= configured)
+    rise.until(|vm| vm.vcpus_online == VCPUS && vm.plugged_mib < VirtioMem::REMAINDER.0)
         .await?;
     rise.note("The VM is back at its configured size.");
     rise.stay().await?;
@@ -155,10 +156,9 @@ impl Rise<'_> {
             &["reboot", &VM.to_string()],
         )
         .await?;
-        self.until(|vm| {
-            !vm.booting && vm.balloon_mib < vm.memory_mib && vm.balloon_mib == vm.balloon_target_mib
-        })
-        .await?;
+        // The agent tests the guest with a small plug, and takes it back.
+        self.until(|vm| vm.plugged_mib > 0).await?;
+        self.until(|vm| vm.requested_mib == 0).await?;
         self.stay().await?;
         self.screen.leave(&(self.picture(usize::MAX) + "\n"));
         self.events.clear();
@@ -209,7 +209,7 @@ impl Rise<'_> {
             let memory = Sample {
                 used: vm.memory_used_mib / 1024.0,
                 needed: vm.memory_used_mib / 1024.0,
-                allocated: vm.balloon_mib as f64 / 1024.0,
+                allocated: (vm.balloon_mib + vm.plugged_mib) as f64 / 1024.0,
             };
             self.charts
                 .extend(began.elapsed().as_secs_f64(), cpu, memory);

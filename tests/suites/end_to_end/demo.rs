@@ -30,7 +30,7 @@ fn the_demo_shows_a_vm_that_grows_and_comes_back_and_a_failover() {
     says("prepare: true");
     says("# qm reboot 101");
     says("VM 101 (shop): vCPUs 2 → ");
-    says("VM 101 (shop): balloon 4.");
+    says("VM 101 (shop): memory 4 GiB → ");
     says("The VM is back at its configured size");
     says("2. Watch a node fail");
     says("VMs not managed   no");
