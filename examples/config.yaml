@@ -157,7 +157,7 @@ profiles:
         per_month: unlimited
 
     # The ranges in which users can set the limits of their own VMs, with VM.Config.CPU and VM.Config.Memory on the VM. See
-    # docs/configuration.md.
+    # docs/users.md.
     allow:
       cpu:
         # For the minimum number of cores: a range such as 1..4, or none.

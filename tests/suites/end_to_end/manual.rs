@@ -1,4 +1,4 @@
-//! Follows the README, the tutorial and the tasks of the manual: runs their commands in the order of the page, and checks the
+//! Follows the README and the tasks of the manual: runs their commands in the order of the page, and checks the
 //! results that the page describes.
 
 use std::fs::{self, File};
@@ -15,8 +15,13 @@ use nix::sys::signal::Signal;
 use crate::support::scenario::{Curve, Ramp};
 use crate::support::{self, Daemon, Node, Vm, eventually};
 
-/// The commands that build or install the program. `tests/suites/package` covers them.
-const INSTALLATION: [&str; 4] = ["apt ", "cargo ", "debian/", "systemctl enable "];
+/// The commands that build, install or test the program. `tests/suites/package` and `tests/suites/real_guests` cover them.
+const INSTALLATION: [&str; 4] = [
+    "apt ",
+    "cargo ",
+    "debian/",
+    "vm-autoscale doctor --self-test",
+];
 /// The exit code 3 means that a command worked, and found something that needs attention.
 const CHECK: &str = "case $? in 0|3) ;; *) echo FAILED; exit;; esac";
 const FINISHED: &str = "All commands worked.";
@@ -87,12 +92,11 @@ impl Followed {
     }
 
     #[track_caller]
-    fn has_managed_and_released_guests(&self) {
+    fn has_released_guests(&self) {
         let Self { events, guests, .. } = self;
-        assert!(events.contains("manage"), "{events}");
+        assert!(events.contains("release"), "{events}");
         assert!(guests.contains("name: erp"), "{guests}");
-        let opts_in = |line: &str| line.starts_with("tags:") && line.contains("autoscale");
-        assert!(!guests.lines().any(opts_in), "{guests}");
+        assert!(!guests.contains("virtio-mem"), "{guests}");
     }
 }
 
@@ -142,15 +146,7 @@ fn the_quick_start_scales_a_vm_and_undoes_it() {
     ];
     let followed = follow("README.md", &[], &steps);
     followed.shows("starved");
-    followed.has_managed_and_released_guests();
-}
-
-#[test]
-#[ignore = "slow: .ci/run runs it"]
-fn the_commands_of_the_first_week_work() {
-    let followed = follow("docs/first-week.md", &[], &[]);
-    followed.shows("starved");
-    followed.has_managed_and_released_guests();
+    followed.has_released_guests();
 }
 
 #[test]
@@ -275,7 +271,8 @@ fn the_task_with_thresholds_scales_both_ways_and_tells_gotify() {
                               threshold: {stabilization: {down: 2s}}}}\n";
     let page = read_page("docs/thresholds.md");
     let [activate, reboot, explain, undo] = blocks_in(&page, "sh").try_into().unwrap();
-    let node = Node::with([plain_vm(4096).tags("")]);
+    let vm = Vm::stock(101).name("web").memory(4096);
+    let node = Node::with([vm.cpu(0.1).uses_memory(500.0)]);
     node.write_config("");
     let daemon = node.daemon();
     daemon.eventually("the agent runs", |_| true);
@@ -293,10 +290,7 @@ fn the_task_with_thresholds_scales_both_ways_and_tells_gotify() {
     });
     run(&node, &daemon, reboot);
     node.await_boot(101);
-    assert!(node.conf(101).contains("memory: 16384\n"));
-    eventually("the VM has its configured size", || {
-        node.vm(101).balloon_mib < 4400
-    });
+    node.await_test_of_virtio_mem();
 
     // A faster rise would get its memory before the threshold.
     let rise = Ramp {
@@ -310,7 +304,7 @@ fn the_task_with_thresholds_scales_both_ways_and_tells_gotify() {
     });
     eventually("the VM grows", || {
         let vm = node.vm(101);
-        vm.vcpus == 8 && vm.balloon_mib > 4500
+        vm.vcpus == 8 && vm.plugged_mib > 400
     });
     eventually("Gotify hears of it", || {
         let is_change =
@@ -335,7 +329,7 @@ fn the_task_with_thresholds_scales_both_ways_and_tells_gotify() {
     node.qm(["reboot", "101"]).succeeded();
     let conf = node.conf(101);
     assert!(
-        conf.contains("cores: 2\n") && conf.contains("memory: 4096\n"),
+        conf.contains("cores: 2\n") && !conf.contains("args:"),
         "{conf}"
     );
 }

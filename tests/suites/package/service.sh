@@ -261,15 +261,15 @@ YAML
 
 it_scales_a_vm_from_the_file_of_the_readme() {
   follow_quick_start new
-  eventually "the guest has its maximums" grows_to 8 8192
+  eventually "the guest has its maximums" grows_to 4 8192
   same "$(guest oom_kills)" 0
 }
 
 it_keeps_a_grown_vm_over_an_upgrade_and_can_undo_its_preparation() {
   follow_quick_start old
-  eventually "the guest has grown" grows_to 4 5120
+  eventually "the guest has grown" grows_to 3 5120
   inside apt-get install -qy /packages/new.deb
-  eventually "the guest has its maximums" grows_to 8 8192
+  eventually "the guest has its maximums" grows_to 4 8192
   same "$(guest oom_kills)" 0
   inside "$node/usr/sbin/qm" shutdown 117
   inside vm-autoscale --root "$node" release 117 --undo-prepare
