@@ -120,6 +120,8 @@ pub struct FailedPlug {
     pub fault: PlugFault,
     /// Whether the device has worked in an earlier boot.
     pub has_worked: bool,
+    /// Whether the fault has lasted longer than a slow start of the guest agent explains.
+    pub is_lasting: bool,
     /// Whether the guest has had the time for its whole boot.
     pub has_booted: bool,
 }

@@ -120,15 +120,13 @@ impl Assessment {
             failed_plug(inputs)?.filter(|_| own.uses(Method::VirtioMem, &adviser.next));
         if let Some(failed) = failed_plug.filter(|_| preparation.has_virtio_mem()) {
             let why = failed.fault.to_string();
-            // Until the guest has booted, `auto` waits whether it needs a ceiling instead.
-            let waits =
-                own.memory.method == MemoryMethod::Auto && !failed.has_worked && !failed.has_booted;
+
             gaps.push((
                 Resource::Memory,
-                if waits {
-                    Gap::Unknown { why }
-                } else {
+                if failed.is_lasting {
                     Gap::UnusedVirtioMem { why }
+                } else {
+                    Gap::Unknown { why }
                 },
             ));
         }
@@ -295,7 +293,8 @@ impl<F: SharedFiles> Adviser<'_, F> {
 
     /// The reason why `auto` among the settings `own` gives up the VM's virtio-mem device: it has never worked.
     fn lasting_plug_fault(&self, own: &VmSettings) -> Result<Option<PlugFault>, Refusal> {
-        let failed = failed_plug(self.inputs)?.filter(|it| it.has_booted && !it.has_worked);
+        let failed =
+            failed_plug(self.inputs)?.filter(|it| it.is_lasting && it.has_booted && !it.has_worked);
         Ok(failed
             .map(|it| it.fault)
             .filter(|_| own.memory.method == MemoryMethod::Auto))

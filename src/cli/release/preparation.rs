@@ -52,7 +52,7 @@ pub(super) fn undo(released: &mut Released, offline: Option<&NodeLock>, layout: 
             released.notes.clear();
             if prepared.done && !prepared.pending.is_empty() {
                 released.notes.push(format!(
-                    "the VM keeps its ceiling until a power cycle: run `qm reboot {vm}`"
+                    "the VM runs with its prepared options until a power cycle: run `qm reboot {vm}`"
                 ));
             }
             released.attention.extend(prepared.warnings);

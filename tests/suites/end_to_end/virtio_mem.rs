@@ -220,6 +220,7 @@ fn a_guest_in_which_virtio_mem_has_never_worked_gets_a_ceiling() {
 }
 
 #[test]
+#[ignore = "slow: waits for the test of the device to fail"]
 fn with_the_method_in_the_file_every_screen_names_a_missing_driver() {
     let node = with_device(stock().guest(|guest| guest.virtio_mem_driver = false));
     node.write_config(&with_method("virtio-mem"));

@@ -27,8 +27,8 @@ use vm_autoscale_model::{
 const SHOWS_WITHIN: Duration = Duration::from_secs(4);
 /// The time after which a request without an effect has failed.
 const FAILS_AFTER: Duration = Duration::from_secs(20);
-/// The time for which a failure must last before it can be final, also after a reboot inside the guest.
-const FAILS_FOR_GOOD_AFTER: Duration = Duration::from_secs(60);
+/// The time after which a failure is reported.
+const LASTS_FROM: Duration = Duration::from_secs(60);
 /// The pause between two visits to the guest agent, which can start later than the driver.
 const VISITS_EVERY: Duration = Duration::from_secs(3);
 /// The same after a failure.
@@ -133,8 +133,8 @@ impl Plugging {
         Some(FailedPlug {
             fault: self.fault_for(FAILS_AFTER, now)?,
             has_worked: self.has_worked,
-            has_booted: self.boot.uptime >= VmView::LONGEST_BOOT
-                && self.fault_for(FAILS_FOR_GOOD_AFTER, now).is_some(),
+            is_lasting: self.fault_for(LASTS_FROM, now).is_some(),
+            has_booted: self.boot.uptime >= VmView::LONGEST_BOOT,
         })
     }
 
