@@ -95,6 +95,9 @@ profiles:
       # Whether DIMMs are also unplugged. A guest can refuse that, and needs 3 s or more for each DIMM; the
       # VM is locked in that time.
       unplug: false
+      # Whether the guest grows above its configured size, up to "max", when it has been reading from its disks for a
+      # minute with a full page cache. For a database or a file server. It gets only free memory of the node.
+      grow_for_cache: false
 
     # always       the guest goes below its configured size whenever it needs less
     # when_needed  only while the node is low on memory; the guest then gets its size back

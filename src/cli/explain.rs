@@ -325,7 +325,7 @@ fn resource_lines(vm: &VmState, state: &ResourceState, now: Moment) -> Vec<Strin
         lines.push(format!("  peak       {peak}"));
     }
     if let Some(cache) = &state.small_cache {
-        lines.push(format!("  cache      {}", cache.sentence(vm.vmid, now)));
+        lines.push(format!("  cache      {}", cache.sentence(vm.vmid)));
     }
     lines.push(format!("  decision   {decision}"));
     lines.push(format!("  acts when  {}", words::acts_when(vm, state, now)));

@@ -273,10 +273,10 @@ pub(super) fn reports_next_start(state: Option<&State>, vm: VmId) -> bool {
     state.is_some_and(|state| state.has_problem(&vm_autoscale_model::Problem::NextStart(vm)))
 }
 
-/// The warning about a page cache of `vm` that is too small and does not grow. A stream, such as a backup, is ordinary work.
+/// The warning about a page cache of `vm` that is too small and does not grow. Without `memory.grow_for_cache`, such reads are ordinary work.
 fn small_cache(state: &State, vm: VmId) -> Option<String> {
     let cache = state.vm(vm)?.memory.small_cache?;
-    (cache.obstacle != CacheObstacle::Stream).then(|| cache.sentence(vm, state.at))
+    (cache.obstacle != CacheObstacle::Off).then(|| cache.sentence(vm))
 }
 
 /// The warning about a guest whose `options` are pending.

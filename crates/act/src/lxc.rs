@@ -22,7 +22,8 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{clock, pools};
 use vm_autoscale_methods::SHRINK_FRACTION;
 use vm_autoscale_model::{
-    Amount, Change, Cores, GuestKind, Method, Mib, Outcome, OutcomeCause, Reading, Source, VmId,
+    Amount, Change, Cores, GuestKind, Method, Mib, Outcome, OutcomeCause, Reading, Reason, Source,
+    VmId, is_little_available,
 };
 use vm_autoscale_pve::container::{ContainerMemory, USED_CACHE};
 use vm_autoscale_pve::{ContainerCgroup, ReadError, VmConfig};
@@ -54,6 +55,15 @@ const NO_LIMIT: &str = "the container runs without a memory limit";
 
 /// The time in which pvestatd moves a container to its CPUs: twice its interval of 10 s.
 const REBALANCED: Duration = Duration::from_secs(20);
+
+/// What a shrink does with a page cache that the container uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum UsedCache {
+    /// Reading it again is harm, which reverts the shrink.
+    Stays,
+    /// It is above the configured size, and the node needs the memory or the admin has not asked for it.
+    Goes,
+}
 
 /// Changes the methods of containers.
 #[derive(Debug, Clone)]
@@ -154,7 +164,7 @@ impl Lxc {
             Err(e) => return Some(unreadable(&e)),
         };
         let next = has.saturating_sub(step).min(filled + step).max(to);
-        let ran = self.shrink(vm, has, &[], next, to).await;
+        let ran = self.shrink(vm, has, &[], next, to, UsedCache::Stays).await;
         if ran != CommandResult::Returned || next == to {
             return Some(ran);
         }
@@ -186,7 +196,8 @@ impl Lxc {
         };
         let lower = |size: &Mib| Some(Mib((size.as_f64() * (1.0 - SHRINK_FRACTION)) as u64));
         let steps = std::iter::successors(lower(&filled), lower).take_while(|size| *size > to);
-        self.shrink(vm, has, &Vec::from_iter(steps), to, to).await
+        self.shrink(vm, has, &Vec::from_iter(steps), to, to, UsedCache::Stays)
+            .await
     }
 
     /// Shrinks the soft limit, by way of the sizes `through`, and then runs `pct`. Reverts both at the first sign of harm.
@@ -198,6 +209,7 @@ impl Lxc {
         through: &[Mib],
         to: Mib,
         configured: Mib,
+        cache: UsedCache,
     ) -> CommandResult {
         let group = self.group(vm);
         let had_soft_limit = match group.read(ContainerCgroup::has_soft_limit).await {
@@ -218,7 +230,7 @@ impl Lxc {
         let lowered = async {
             let hard = group.hard_limit().await;
             for size in through.iter().chain([&to]) {
-                try_soft_limit(&group, *size, restore).await?;
+                try_soft_limit(&group, *size, cache, restore).await?;
             }
             // An admin, or a return of memory, can have set another size while the soft limit was watched.
             match group.memory_limit().await.map_err(|e| unreadable(&e))? {
@@ -235,7 +247,7 @@ impl Lxc {
             to
         };
         let ran = match lowered.await {
-            Ok(()) => self.set_watched(vm, &group, (from, to), kept).await,
+            Ok(()) => self.set_watched(vm, &group, (from, to), kept, cache).await,
             Err(ran) => ran,
         };
         let restored = match ran {
@@ -265,6 +277,7 @@ impl Lxc {
         group: &Group,
         (from, to): (Mib, Mib),
         kept: Mib,
+        cache: UsedCache,
     ) -> CommandResult {
         let before = match group.memory().await {
             Ok(before) => before,
@@ -296,7 +309,7 @@ impl Lxc {
             let why = OutcomeCause::LimitNotSet(e.to_string());
             return CommandResult::Failed(self.undo_shrink(vm, group, from, kept, why).await);
         }
-        let why = match watch(group, &before, to).await {
+        let why = match watch(group, &before, to, cache).await {
             Ok(()) => return CommandResult::Returned,
             Err(CommandResult::Undone(why)) => why,
             Err(CommandResult::Failed(e)) => OutcomeCause::NotWatched(Box::new(e)),
@@ -348,13 +361,14 @@ fn unreadable(error: &ReadError) -> CommandResult {
 async fn try_soft_limit(
     group: &Group,
     to: Mib,
+    cache: UsedCache,
     restore: impl FnOnce(&ContainerCgroup) -> io::Result<()> + Send + 'static,
 ) -> Result<(), CommandResult> {
     let before = group.memory().await.map_err(|e| unreadable(&e))?;
     let write = move |files: &ContainerCgroup| files.set_soft_limit(to);
     let set = group.lower(write, restore).await;
     set.map_err(|e| CommandResult::Failed(OutcomeCause::SoftLimitNotSet(e.to_string())))?;
-    watch(group, &before, to).await?;
+    watch(group, &before, to, cache).await?;
     check_free_memory(&group.memory().await.map_err(|e| unreadable(&e))?, to)
 }
 
@@ -368,11 +382,21 @@ fn check_free_memory(memory: &ContainerMemory, limit: Mib) -> Result<(), Command
 }
 
 /// Watches a container with the new `limit`. The error is [`CommandResult::Undone`] if the container needs more.
-async fn watch(group: &Group, before: &ContainerMemory, limit: Mib) -> Result<(), CommandResult> {
+async fn watch(
+    group: &Group,
+    before: &ContainerMemory,
+    limit: Mib,
+    cache: UsedCache,
+) -> Result<(), CommandResult> {
     let deadline = Instant::now() + WATCH;
     loop {
         let now = group.memory().await.map_err(|e| unreadable(&e))?;
-        if let Some(harm) = harm_of_shrink(before, &now) {
+        let occupied = now.occupied();
+        let lacks_only_cache = !is_little_available(occupied, limit.saturating_sub(occupied));
+        let harm = harm_of_shrink(before, &now).filter(|harm| {
+            cache == UsedCache::Stays || !lacks_only_cache || *harm == OutcomeCause::ProcessKilled
+        });
+        if let Some(harm) = harm {
             return Err(CommandResult::Undone(harm));
         }
         if Instant::now() >= deadline {
@@ -446,7 +470,13 @@ impl Actuator for Lxc {
             (_, Amount::Memory(from), Amount::Memory(to)) if to < from => {
                 match self.turns.take_if_free(vm) {
                     Ok(_turn) => {
-                        self.shrink(vm, from, &[], to, self.configured(vm).await)
+                        let cache = match change.reason {
+                            Reason::ReclaimedForNode { .. } | Reason::UnusedCache { .. } => {
+                                UsedCache::Goes
+                            }
+                            _ => UsedCache::Stays,
+                        };
+                        self.shrink(vm, from, &[], to, self.configured(vm).await, cache)
                             .await
                     }
                     Err(why) => CommandResult::NothingSet(why),

@@ -205,6 +205,7 @@ pub(super) static VM: LazyLock<Vec<Key<VmSettings>>> = LazyLock::new(|| {
         Vm::any("memory.shrink", field!(memory.rule.shrink)),
         Vm::any("memory.method", field!(memory.method)),
         Vm::any("memory.unplug", field!(memory.unplug)),
+        Vm::any("memory.grow_for_cache", field!(memory.grow_for_cache)),
         Vm::any("prepare", field!(prepare)),
         Vm::any("shrink", field!(shrink)),
         Vm::with_range("watch_first", WATCH, field!(watch_first)),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use vm_autoscale_model::{
     GuestKind, Hold, LONGEST_GAP, MemoryNeed, Mib, Missing, Moment, Power, Reading, Reason,
-    Resource, Settings, Snapshot, VmView, pressure_margin,
+    Resource, Settings, Snapshot, VmView, is_little_available, pressure_margin,
 };
 
 pub use vm_autoscale_model::memory_margin;
@@ -45,11 +45,20 @@ pub fn is_tight(need: &MemoryNeed) -> bool {
     need.pressure || need.available.is_some_and(lacks_margin)
 }
 
+/// Whether the programs of `vm` lack memory. A container with much available memory waits for its page cache, which is no need.
+pub(super) fn has_pressure(vm: &VmView, need: &MemoryNeed) -> bool {
+    let limit = vm.memory.ceiling.get().filter(|_| vm.container.is_some());
+    let occupied = vm.memory.resident.get().unwrap_or_default().max(need.need);
+    let waits_for_cache =
+        limit.is_some_and(|limit| !is_little_available(occupied, limit.saturating_sub(occupied)));
+    need.pressure && (need.out_of_memory || !waits_for_cache)
+}
+
 /// Whether a shortage is so near that a scale-up does not wait for the cooldown.
 pub(super) fn is_under_pressure(vm: &VmView, need: &MemoryNeed) -> bool {
     let least = pressure_margin(need.need, vm.configured_options.most_memory());
     let is_used_up = need.available.is_some_and(|available| available < least);
-    need.out_of_memory || need.pressure || is_used_up
+    need.out_of_memory || has_pressure(vm, need) || is_used_up
 }
 
 /// The age at which a reading is too old for a decision.
@@ -142,7 +151,7 @@ pub(super) fn memory_floor(vm: &VmView, need: &MemoryNeed) -> Result<Mib, Reason
             why: Missing::PageCache,
         });
     }
-    if need.pressure {
+    if has_pressure(vm, need) {
         return Err(Reason::UnderMemoryPressure {
             need: vm_autoscale_model::Amount::Memory(need.need),
         });

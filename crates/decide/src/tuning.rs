@@ -75,13 +75,16 @@ pub(crate) const CACHE_KEPT: Duration = Duration::from_secs(3 * 3600);
 /// The same if the reads came within [`CACHE_MISSED_AFTER_SHRINK`] of a shrink, which has then caused them.
 pub(crate) const CACHE_KEPT_AFTER_SHRINK: Duration = Duration::from_secs(24 * 3600);
 pub(crate) const CACHE_MISSED_AFTER_SHRINK: Duration = Duration::from_secs(3600);
-/// The time for which a guest keeps a page cache above its configured size, unless the reads came after a shrink. Reads also end
-/// because a backup has ended, and only a shrink tells that from a database whose data now fits.
-pub(crate) const GROWN_CACHE_KEPT: Duration = Duration::from_secs(15 * 60);
-/// A larger cache has helped if the reads have fallen below this fraction.
-pub(crate) const CACHE_HAS_HELPED: f64 = 0.75;
-/// The time without growth for the cache after it has not helped.
-pub(crate) const CACHE_TRIED_AGAIN: Duration = Duration::from_secs(24 * 3600);
+/// The time for which a guest keeps a page cache above its configured size after its reads have ended.
+pub(crate) const GROWN_CACHE_KEPT: Duration = Duration::from_secs(3600);
+/// The time for which the observer must report reads before a cache grows above that size. Its first report covers at least 20
+/// seconds, which makes a minute.
+pub(crate) const CACHE_READS_LAST: Duration = Duration::from_secs(40);
+/// The fraction of the node that caches may fill. From there on, KSM starts and pvestatd lowers balloons.
+pub(crate) const CACHES_FILL_NODE: f64 = 0.8;
+/// The MiB a second at which a VM migrates in at 25 Gbit/s, and at which a balloon on KVM frees touched memory (HyperAlloc, EuroSys 2025).
+pub(crate) const ARRIVAL_FILLS: Size = Size(2500.0);
+pub(crate) const KVM_BALLOON_FREES: Size = Size(973.0);
 /// The smallest scale-up for a page cache that is worth a change.
 pub(crate) const CACHE_STEP: Mib = Mib(256);
 /// The memory that a cache leaves free on the NUMA nodes to which its VM is bound, as on a large node.

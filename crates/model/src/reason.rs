@@ -32,7 +32,7 @@ pub enum Reason {
     UnusedAfterRise,
     /// The guest no longer needs the memory that it got for its page cache.
     UnusedCache {
-        /// Whether the guest read as much from its disks at its maximum. Otherwise its reads have ended.
+        /// True only in records of version 0.6.0: the guest read as much from its disks at its maximum.
         was_in_vain: bool,
     },
     /// The guest uses its whole allocation, so its need is unknown and larger.

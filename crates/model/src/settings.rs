@@ -196,6 +196,8 @@ pub struct MemorySettings {
     pub method: MemoryMethod,
     /// Whether DIMMs are unplugged, too.
     pub unplug: bool,
+    /// Whether the guest grows above its configured size for its page cache.
+    pub grow_for_cache: bool,
     /// Thresholds.
     #[serde(flatten)]
     pub rule: ResourceSettings,

@@ -18,7 +18,9 @@ pub struct SmallCache {
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "code", rename_all = "snake_case")]
 pub enum CacheObstacle {
-    /// The reads are large, as those of a backup, or their size is unknown.
+    /// `memory.grow_for_cache` is off.
+    Off,
+    /// Only from version 0.6.0: the reads are large, as those of a backup.
     Stream,
     /// The guest has a price or a budget.
     Billed,
@@ -32,7 +34,7 @@ pub enum CacheObstacle {
     NotAutomatic,
     /// The node has no memory that nobody else wants.
     NoIdleMemory,
-    /// The reads did not fall at the maximum.
+    /// Only from version 0.6.0: the reads did not fall at the maximum.
     DidNotHelp {
         /// The time of the next attempt.
         until: Moment,

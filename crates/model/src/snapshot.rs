@@ -360,9 +360,6 @@ pub struct MemoryView {
     /// The amount that the guest has read from its disks each second for half a minute, while its page cache was full.
     /// `None` if the cache can grow, or if the reads are unknown.
     pub cache_misses: Option<Mib>,
-    /// Whether those reads are known to be small, as those of a database. A stream is read ahead in large requests.
-    #[serde(skip)]
-    pub has_small_reads: bool,
     /// The free huge pages of the node for DIMMs of this guest; zero if it uses no huge pages.
     pub huge_pages_free: Mib,
     /// The free memory of the NUMA nodes to which the guest is bound; `None` if it is not bound.

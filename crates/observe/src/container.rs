@@ -14,7 +14,7 @@ use vm_autoscale_methods::method_states;
 use vm_autoscale_model::{
     Capabilities, Capability, CapabilityCause, ContainerView, Cores, CpuUsage, HostView,
     MemoryActivity, MemoryNeed, Mib, Moment, NodeName, Power, PressureGauge, Reading, Source, VmId,
-    VmView,
+    VmView, is_little_available,
 };
 use vm_autoscale_pve::container::{ContainerMemory, ContainerRunState, USED_CACHE, is_cgroup_v1};
 use vm_autoscale_pve::{ContainerCgroup, PressureAlarm, VmConfig, container_capabilities};
@@ -251,7 +251,11 @@ impl WatchedContainer {
         if self.pressure_events.under_pressure || self.pressure_events.at_limit {
             self.squeezed = Some(point.now);
         }
-        if self.pressure_events.under_pressure {
+        // A container that only waits for its page cache has no claim to memory above its configured size.
+        let available = Mib::from_bytes(memory.limit).saturating_sub(memory.occupied());
+        let lacks_memory =
+            self.pressure_events.out_of_memory || is_little_available(memory.occupied(), available);
+        if self.pressure_events.under_pressure && lacks_memory {
             self.under_pressure = Some(point.now);
         }
         self.pressure_events
@@ -381,13 +385,12 @@ impl WatchedContainer {
         };
         let misses = &mut self.cache_misses;
         let reads = misses.is_due.then(|| group.disk_reads().ok()).flatten();
-        let counters = reads.map(|reads| Counters {
-            reads,
+        let counters = reads.map(|read| Counters {
+            read,
             reread: memory.refaults.saturating_mul(PAGE),
         });
         misses.record_counters(point.own, size, memory.was_full(&memory), counters);
         view.memory.cache_misses = misses.per_second();
-        view.memory.has_small_reads = misses.are_small();
     }
 
     /// The CPU usage since the last result, and the time in which processes waited for a CPU or for the CPU limit.

@@ -308,7 +308,6 @@ impl VmTracker {
             && self.stamp_time.is_none()
             && config.has_balloon();
         view.memory.cache_misses = self.cache_misses.per_second();
-        view.memory.has_small_reads = self.cache_misses.are_small();
         view.memory.huge_pages_free = memory::huge_pages_free(node.sys, config);
         view.memory.bound_free = memory::bound_free(point, node.sys, config);
         view.can = self.guest_capabilities(point, node, config, view.cpu.vcpus.get(), most);
@@ -459,7 +458,6 @@ pub(super) fn unmeasured_view(
             peak: None,
             spike: None,
             cache_misses: None,
-            has_small_reads: false,
             huge_pages_free: Mib::ZERO,
             bound_free: None,
             pinned: config.is_pinned(),

@@ -231,13 +231,16 @@ impl ContainerCgroup {
         Ok(capacity.min(size.saturating_sub(occupied)) + gap)
     }
 
-    /// What the container has read from block devices. Reads through ZFS are not among them.
+    /// The bytes that the container has read from block devices (admin-guide/cgroup-v2.rst). Reads through ZFS are not among them.
     ///
     /// # Errors
     /// When the file cannot be read.
-    pub fn disk_reads(&self) -> Result<crate::DiskReads, ReadError> {
+    pub fn disk_reads(&self) -> Result<u64, ReadError> {
         let text = read_text(&self.path.join("io.stat"))?;
-        Ok(crate::DiskReads::from_io_stat(&text))
+        let bytes = text
+            .split_whitespace()
+            .filter_map(|word| word.strip_prefix("rbytes=")?.parse().ok());
+        Ok(bytes.fold(0, u64::saturating_add))
     }
 
     /// The most memory that the container has used since its start, with page cache (`memory.peak`). Kernels before 5.19

@@ -12,7 +12,6 @@ pub mod container;
 mod container_capability;
 mod datacenter;
 pub mod dialog;
-mod disk_reads;
 pub mod error;
 pub mod failover;
 pub mod guest_agent;
@@ -46,7 +45,6 @@ pub use config_file::{AddressBits, ContainerOptions, Hotplug, Hugepages, VmConfi
 pub use container::ContainerCgroup;
 pub use container_capability::container_capabilities;
 pub use datacenter::Datacenter;
-pub use disk_reads::DiskReads;
 pub use error::{Cause, CommandError};
 pub use ladder::{Ladder, SMALLEST_DIMM};
 pub use launch::Launch;

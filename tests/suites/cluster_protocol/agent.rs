@@ -311,7 +311,6 @@ pub(crate) fn view(
             peak: None,
             spike: None,
             cache_misses: None,
-            has_small_reads: false,
             virtio_mem: None,
             guest_total: None,
             huge_pages_free: Mib::ZERO,

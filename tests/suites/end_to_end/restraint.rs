@@ -81,7 +81,7 @@ fn the_balloon_of_a_boot_stops_at_the_need_on_a_node_above_its_limit() {
 }
 
 #[test]
-fn databases_grow_for_their_cache_and_the_others_say_why_they_do_not() {
+fn guests_with_the_key_grow_for_their_cache_and_the_others_say_why_they_do_not() {
     let reads = |read_kib: f64| {
         move |load: &mut Load| {
             load.memory_mib = 300.0.into();
@@ -92,23 +92,29 @@ fn databases_grow_for_their_cache_and_the_others_say_why_they_do_not() {
     let node = Node::shaped(
         |scenario| {
             Ct::new(200).load(reads(8.0)).on(scenario);
-            Ct::new(201).load(reads(256.0)).on(scenario);
+            Ct::new(201).load(reads(8.0)).on(scenario);
         },
         [101, 102, 103].map(|id| prepared(id, 3072)),
     );
-    for (id, read_kib) in [(101, 8.0), (102, 256.0), (103, 8.0)] {
+    for (id, read_kib) in [(101, 256.0), (102, 8.0), (103, 8.0)] {
         node.set_load(id, reads(read_kib));
     }
-    let maximums = [101, 102, 200, 201].map(|id| format!("{id}: {{memory: {{max: 8GiB}}}}"));
-    node.write_config(&format!("vms: {{{}}}", maximums.join(", ")));
+    node.write_config(
+        "vms:
+  101: {memory: {max: 8GiB, grow_for_cache: true}}
+  102: {memory: {max: 8GiB}}
+  103: {memory: {grow_for_cache: true}}
+  200: {memory: {max: 8GiB, grow_for_cache: true}}
+  201: {memory: {max: 8GiB}}",
+    );
     let _daemon = node.daemon();
 
     eventually("the files of the databases fit", || {
         node.vm(101).available_mib > 3600.0 && node.ct(200).cache_mib >= 3600.0
     });
     for id in ["102", "201"] {
-        eventually("explain names the stream", || {
-            output(&node, ["explain", id]).contains("these are large reads")
+        eventually("explain names the key", || {
+            output(&node, ["explain", id]).contains("set memory.grow_for_cache")
         });
         assert!(!output(&node, ["doctor", id]).contains("page cache"));
     }
@@ -119,5 +125,5 @@ fn databases_grow_for_their_cache_and_the_others_say_why_they_do_not() {
     }
     assert_eq!([102, 103].map(|id| node.vm(id).balloon_mib), [3072; 2]);
     assert_eq!(node.ct(201).memory_mib, 2048.0);
-    assert!(node.vm(101).balloon_mib <= 4608);
+    assert!(node.vm(101).balloon_mib <= 6144);
 }

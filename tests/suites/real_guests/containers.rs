@@ -14,9 +14,6 @@ use crate::{PATIENCE, support};
 use support::guest::{Serial, Turn, turn};
 use support::{Node, Vm, eventually_within, pause};
 
-/// Containers that wait for memory, one after the other. The guest has no capacity for more of them.
-const WAITING: std::ops::Range<u32> = 204..207;
-
 /// The agent decides every second and gives back without watching first.
 const CONFIG: &str = "check_interval: 1s
 profiles:
@@ -28,7 +25,7 @@ profiles:
     threshold: {stabilization: {down: 3s}}
     memory: {min: 128MiB, max: 2GiB, low: 50%}
 vms:
-  202: {policy: adaptive, memory: {max: 256MiB}}
+  202: {policy: adaptive, memory: {min: 256MiB}}
   203: {cpu: {method: cpulimit, min: 0.5}}
   207: {mode: recommend, policy: adaptive, cpu: {max: 2}, memory: {method: off}}
 host: {reserve_memory: 64MiB, max_memory: 100%, max_cpu: 100%}
@@ -146,7 +143,7 @@ fn with_agent(initrd: &Path, dir: &Path) -> PathBuf {
         fs::create_dir_all(copy.parent().unwrap()).unwrap();
         fs::copy(&library, copy).unwrap();
     }
-    for script in ["node-up", "inside", "reaction"] {
+    for script in ["node-up", "inside"] {
         let source = crate::support::repository().join("tests/models/guest_image");
         let copy = root.join("bin").join(script);
         fs::copy(source.join(script), &copy).unwrap();
@@ -197,34 +194,6 @@ fn memory_grows_ahead_of_a_program_that_takes_it(testbed: &mut Testbed) {
     end(testbed, 200);
 }
 
-/// A container that reads 400 MiB again and again, and has capacity for 250 of them, waits for memory. Most of its memory is
-/// available, so this is memory pressure only after five seconds of paging. Then it gets more within a second.
-///
-/// Other work of this machine only makes that longer, so the quickest of three counts. An agent without optimisation is too
-/// slow for that in an emulated guest, and has the three seconds of a VM; `tests/suites/campaign` optimises.
-fn a_container_grows_as_soon_as_its_paging_counts_as_pressure(testbed: &mut Testbed) {
-    let mut reactions = Vec::new();
-    for ct in WAITING {
-        testbed
-            .serial
-            .run(&format!("reaction {ct} >/tmp/reaction &"));
-        testbed.reads(ct, 400);
-        testbed.eventually("the guest has free memory for the files", |s| {
-            s.limit(ct) > 420
-        });
-        assert_eq!(testbed.oom_kills(ct), 0, "{}", testbed.log());
-        testbed.eventually("the wait is measured", |s| {
-            !s.serial.run("cat /tmp/reaction").is_empty()
-        });
-        reactions.push(testbed.serial.number("cat /tmp/reaction") * 10);
-        end(testbed, ct);
-    }
-    eprintln!("waited for more memory, in ms: {reactions:?}");
-    let quickest = reactions.into_iter().min();
-    let goal = 5000 + if cfg!(debug_assertions) { 3000 } else { 1000 };
-    assert!(quickest.is_some_and(|ms| ms <= goal), "{}", testbed.log());
-}
-
 /// Idle memory is taken in steps. A tmpfs is need, although Proxmox VE counts it as cache.
 fn a_full_tmpfs_stays_with_its_container(testbed: &mut Testbed) {
     testbed.eventually("memory was taken", |s| s.limit(201) < 1300);
@@ -239,18 +208,16 @@ fn a_full_tmpfs_stays_with_its_container(testbed: &mut Testbed) {
     end(testbed, 201);
 }
 
-/// The same at the most that the container may have: the agent knows that it is short although its programs need 2 MiB.
-fn a_container_that_thrashes_at_its_maximum_is_recognised(testbed: &mut Testbed) {
+/// A container that reads 400 MiB again and again waits for memory, but its programs need 2 MiB.
+fn a_container_that_waits_for_its_files_keeps_its_size(testbed: &mut Testbed) {
     let scanned = "awk '$1 == \"pgscan_kswapd\" {print $2}' /proc/vmstat";
     let before = testbed.serial.number(scanned);
     testbed.reads(202, 400);
-    testbed.eventually("the maximum is named", |s| {
-        let explained = s.serial.run("vm-autoscale --root /node explain 202");
-        explained.contains("the maximum is 256 MiB")
-    });
     testbed.eventually("the kernel reads dropped files again", |s| {
         s.number(202, "memory.stat", "workingset_refault_file") > 1000
     });
+    // The gauge reports pressure after five seconds of paging.
+    pause(Duration::from_secs(10));
     assert_eq!(testbed.limit(202), 256);
     assert_eq!(
         testbed.serial.number(scanned),
@@ -291,8 +258,7 @@ fn the_throttled_time_shows_the_need_of_a_container(testbed: &mut Testbed) {
 #[test]
 #[ignore = "needs QEMU, busybox, cpio and a kernel in target/guest"]
 fn the_agent_gives_containers_of_a_real_kernel_what_they_need() {
-    let mut containers = vec![(200, 512), (201, 1600), (202, 256), (203, 256), (207, 256)];
-    containers.extend(WAITING.map(|id| (id, 256)));
+    let containers = [(200, 512), (201, 1600), (202, 256), (203, 256), (207, 256)];
     let mut testbed = Testbed::with(&containers);
     testbed
         .serial
@@ -306,8 +272,7 @@ fn the_agent_gives_containers_of_a_real_kernel_what_they_need() {
     the_throttled_time_shows_the_need_of_a_container(&mut testbed);
     a_full_tmpfs_stays_with_its_container(&mut testbed);
     memory_grows_ahead_of_a_program_that_takes_it(&mut testbed);
-    a_container_grows_as_soon_as_its_paging_counts_as_pressure(&mut testbed);
-    a_container_that_thrashes_at_its_maximum_is_recognised(&mut testbed);
+    a_container_that_waits_for_its_files_keeps_its_size(&mut testbed);
     a_cpu_limit_follows_the_load_and_is_released(&mut testbed);
 }
 

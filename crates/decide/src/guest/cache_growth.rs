@@ -1,12 +1,14 @@
 //! The growth of a page cache above the configured size. It continues [the rule for the page cache](super::page_cache).
 //!
-//! A guest that keeps making small reads from its disks with a full cache grows by half, up to a maximum that the admin has set. It gets
-//! only idle memory of the node, which stays a [surplus](super::surplus). Large reads are a stream, for which no cache helps.
+//! With `memory.grow_for_cache`, a guest that has been reading for a minute with a full cache grows by what it has read, and at most to
+//! twice its size in one step. It gets only free memory of the node, which stays a [surplus](super::surplus), and goes back an hour after
+//! such reads have ended.
 //!
-//! A database that waits for its disk reads at full speed until most of its data fits, so only the reads at the maximum are judged. If
-//! they have not fallen, all of the memory goes back, and the guest does not grow for its cache for a day.
+//! The admin says which guest needs a cache, because neither the size nor the rate of its reads tells a database from a backup.
 
-use vm_autoscale_model::{Amount, CacheObstacle, Mib, Mode, Reason, Size, SmallCache, VmView};
+use vm_autoscale_model::{
+    Amount, CacheObstacle, Mib, Mode, Moment, Reason, Resource, Size, SmallCache, VmView,
+};
 
 use super::Evaluation;
 use super::answer::PolicyAnswer;
@@ -15,14 +17,24 @@ use super::methods::UsableMethod;
 use super::page_cache::{many_misses, size_for_cache};
 use super::proposal::{CacheRequest, Proposal};
 use super::range::Range;
-use crate::learned::{Learned, ResourceLearned};
-use crate::tuning::{
-    CACHE_HAS_HELPED, CACHE_KEPT_AFTER_SHRINK, CACHE_TRIED_AGAIN, GROWN_CACHE_KEPT, LEAST_CALM,
-};
+use crate::learned::{CacheReads, Learned, ResourceLearned};
+use crate::tuning::{CACHE_STEP, GROWN_CACHE_KEPT};
 use crate::usage::Usage;
 
+/// The memory that `vm` has got for its page cache above its configured size, and still holds.
+pub(super) fn held(vm: &VmView, learned: &Learned, now: Moment) -> Size {
+    let state = learned.state(vm.id, Resource::Memory);
+    let (Some(growth), Some((_, has))) =
+        (state.cache_growth, state.balloon.size_and_target(vm, now))
+    else {
+        return Size::ZERO;
+    };
+    let from = growth.from.max(vm.configured_options.most_memory().into());
+    (growth.to.min(has) - from).max(Size::ZERO)
+}
+
 impl Evaluation<'_> {
-    /// Adds the reads of this tick to the growth of the cache, judges it at the maximum, and forgets it once it has gone back.
+    /// Adds the reads of this tick to the growth of the cache, and forgets that growth once it has gone back.
     pub(super) fn record_cache_growth(
         &self,
         vm: &VmView,
@@ -31,37 +43,23 @@ impl Evaluation<'_> {
         state: &mut ResourceLearned,
     ) {
         let now = self.now;
-        // An end beyond the longest time comes from a wrong clock.
-        state.no_cache_growth_until = (state.no_cache_growth_until)
-            .filter(|until| *until > now)
-            .map(|until| until.min(now + CACHE_TRIED_AGAIN));
+        state.cache_reads =
+            many_misses(vm).map(|reads| CacheReads::after(state.cache_reads, reads, now));
         let Some(mut growth) = state.cache_growth.take() else {
             return;
         };
         growth.peak = growth.peak.max(usage.need());
-        growth.until = growth.until.min(now + CACHE_KEPT_AFTER_SHRINK);
         if !method.shrinks_to(self.size_without_cache(vm, method, growth.from, growth.peak)) {
             return;
         }
-
-        let is_judged = state.no_cache_growth_until.is_some();
-        let reads = vm.memory.cache_misses.filter(|_| !is_judged);
-        let is_of_database = many_misses(vm).is_some() && vm.memory.has_small_reads;
-        if is_of_database && !is_judged {
-            growth.until = (growth.until).max(state.cache_kept_until(GROWN_CACHE_KEPT, now));
-        }
-        let top = Range::within_limits(&self.limits(vm, method), method, method.ceiling).top;
-        match reads {
-            Some(reads) if method.grows_to(top) => growth.reads = growth.reads.max(reads),
-            Some(reads) if reads.as_f64() < growth.reads.as_f64() * CACHE_HAS_HELPED => {
-                growth.has_helped = true;
-            }
-            Some(_) if !growth.has_helped => {
-                growth.until = now;
-                state.no_cache_growth_until = Some(now + CACHE_TRIED_AGAIN);
-            }
-            _ => {}
-        }
+        growth.until = if !self.vm_settings().memory.grow_for_cache {
+            now
+        } else if state.cache_reads.and_then(CacheReads::lasting).is_some() {
+            now + GROWN_CACHE_KEPT
+        } else {
+            // A later end comes from a wrong clock.
+            growth.until.min(now + GROWN_CACHE_KEPT)
+        };
         state.cache_growth = Some(growth);
     }
 
@@ -93,8 +91,7 @@ impl Evaluation<'_> {
         if answer.is_unasked(method) && state.rise.lead() < method.grain() {
             answer.without_cache = without;
         }
-        let was_in_vain = state.no_cache_growth_until.is_some();
-        let reason = Reason::UnusedCache { was_in_vain };
+        let reason = Reason::UnusedCache { was_in_vain: false };
         self.return_surplus(method, without, growth.until, reason, answer);
 
         let kept = growth.to.min(method.allocation);
@@ -151,12 +148,8 @@ impl Evaluation<'_> {
         learned: &Learned,
     ) -> Result<Option<CacheRequest>, CacheObstacle> {
         let settings = self.vm_settings();
-        let resource = method.method.resource();
-        if let Some(until) = learned.state(vm.id, resource).no_cache_growth_until {
-            return Err(CacheObstacle::DidNotHelp { until });
-        }
-        if !vm.memory.has_small_reads {
-            return Err(CacheObstacle::Stream);
+        if !settings.memory.grow_for_cache {
+            return Err(CacheObstacle::Off);
         }
         if self.is_billed {
             return Err(CacheObstacle::Billed);
@@ -174,10 +167,17 @@ impl Evaluation<'_> {
         if settings.mode != Mode::Auto {
             return Err(CacheObstacle::NotAutomatic);
         }
-        let calm = settings.cooldown.down.max(LEAST_CALM);
-        let size = size_for_cache(vm, method, range.top)
-            .filter(|_| !learned.was_reduced(resource, calm, self.now))
-            .ok_or(CacheObstacle::NoIdleMemory)?;
+        let state = learned.state(vm.id, method.method.resource());
+        let Some(read) = state.cache_reads.and_then(CacheReads::lasting) else {
+            return Ok(None);
+        };
+        let has = method.allocation;
+        let wanted = method.valid_sizes.stop_at_most(has + read.min(has));
+        if wanted < range.top.min(has + CACHE_STEP.into()) {
+            return Ok(None);
+        }
+        let size =
+            size_for_cache(vm, method, wanted, range.top).ok_or(CacheObstacle::NoIdleMemory)?;
         let to = self.next_step_up(vm, method, size, learned);
         Ok(to.map(|to| CacheRequest {
             method: method.clone(),

@@ -329,12 +329,12 @@ impl Evaluation<'_> {
         let cooldown = self.vm_settings().cooldown.down;
         // The guest has done without a surplus until recently, so it is not watched first.
         let to = match answer.reason {
-            Reason::UnusedAfterRise | Reason::UnusedCache { was_in_vain: true } => {
+            Reason::UnusedAfterRise => {
                 let cooldown = cooldown.min(BETWEEN_STEPS);
                 self.shrink(vm, &method.in_one_step(), to, cooldown, None, learned)?
             }
             // After each step, a database that still uses the cache has the time to show that.
-            Reason::UnusedCache { was_in_vain: false } => {
+            Reason::UnusedCache { .. } => {
                 self.shrink(vm, method, to, cooldown.min(CACHE_REFILL), None, learned)?
             }
             _ => {

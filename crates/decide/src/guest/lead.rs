@@ -3,6 +3,7 @@
 //! 1. A rising guest gets its need, its margin, and the few seconds of its rise that the agent needs to react: its lead.
 //! 2. What it has not used goes back within minutes, unless the guest keeps asking for it.
 //! 3. Once the rise has paused, the unused lead is a [surplus](super::surplus), which any guest in need gets.
+//! 4. A VM that boots gets no lead above its configured size while its programs fit.
 //!
 //! A longer lead would save rises that outrun the balloon. But every program start looks like the beginning of such a rise, and would
 //! take many gibibytes from the node.
@@ -14,7 +15,7 @@ use super::answer::PolicyAnswer;
 use super::live::memory_method;
 use super::methods::UsableMethod;
 use crate::gates::margin;
-use crate::learned::ResourceLearned;
+use crate::learned::{ResourceLearned, boots};
 use crate::tuning::{LEAD, LEAD_STEP, RECURS_WITHIN};
 use crate::usage::Usage;
 
@@ -32,7 +33,15 @@ pub(super) fn size_with_lead(
         return Size::ZERO;
     }
     let step = state.rise.within(LEAD_STEP);
-    needed + step.max(margin(vm, usage.least).into())
+    let size = needed + step.max(margin(vm, usage.least).into());
+    let configured = method.configured_size(vm);
+    // The programs of a boot load fast, and then stop.
+    let is_booting = vm.container.is_none() && (vm.cpu.is_booting || boots(vm));
+    if is_booting && Size::from(usage.least) <= configured {
+        size.min(configured)
+    } else {
+        size
+    }
 }
 
 impl Evaluation<'_> {

@@ -188,7 +188,9 @@ pub(super) fn ends_shortage(vm: &VmView, usage: &Usage, method: Method, has: Siz
     // A guest that only lacks a part of its margin grows at once, but has no shortage.
     let lacks_only_margin = method.resource() == Resource::Memory
         && vm.memory.need.value().is_some_and(|memory| {
-            !memory.pressure && !memory.out_of_memory && !is_full(Resource::Memory, need.0, has.0)
+            !gates::has_pressure(vm, memory)
+                && !memory.out_of_memory
+                && !is_full(Resource::Memory, need.0, has.0)
         });
     (usage.under_pressure && !lacks_only_margin || uses_all).then(|| {
         need.max(usage.least.into())

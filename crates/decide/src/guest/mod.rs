@@ -195,6 +195,7 @@ impl<'a> Evaluation<'a> {
         if resource == Resource::Memory && vm.owner == self.snapshot.node {
             let balloon = &learned.state(vm.id, resource).balloon;
             proposal.reclaimed = live::reclaimed(vm, balloon, self.widest.memory_max, self.now);
+            proposal.grown_cache = cache_growth::held(vm, learned, self.now);
             proposal.deflatable = live::deflatable(vm, balloon, self.now);
             if proposal.verdict.method.is_some_and(Method::moves_balloon) && !self.has_opted_out {
                 let need = measure::current_usage(vm, Method::Balloon).to_mib();

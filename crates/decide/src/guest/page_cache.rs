@@ -13,7 +13,7 @@ use super::answer::PolicyAnswer;
 use super::methods::UsableMethod;
 use crate::learned::ResourceLearned;
 use crate::policy::SHORTAGE_FACTOR;
-use crate::tuning::{CACHE_KEPT, CACHE_KEPT_AFTER_SHRINK, CACHE_STEP, NUMA_RESERVE};
+use crate::tuning::{CACHE_KEPT_AFTER_SHRINK, CACHE_STEP, NUMA_RESERVE};
 
 /// The reads per second of a guest whose cache is too small.
 pub(super) fn many_misses(vm: &VmView) -> Option<Mib> {
@@ -24,7 +24,7 @@ pub(super) fn many_misses(vm: &VmView) -> Option<Mib> {
 
 /// Adds the reads of this tick to the time in which the guest keeps its cache.
 pub(super) fn record_cache_misses(vm: &VmView, state: &mut ResourceLearned, now: Moment) {
-    let kept_until = many_misses(vm).map(|_| state.cache_kept_until(CACHE_KEPT, now));
+    let kept_until = many_misses(vm).map(|_| state.cache_kept_until(now));
     let until = state.keep_cache_until.max(kept_until);
     // An end beyond the longest time comes from a wrong clock.
     state.keep_cache_until = until
@@ -65,7 +65,8 @@ impl Evaluation<'_> {
         // A scale-up would end auto-ballooning, which gives the guest the spare memory of the node anyway.
         let misses = many_misses(vm)
             .filter(|_| method.grows_to(most) && !vm.memory.auto_ballooning().can_lower());
-        match misses.map(|reads| (reads, size_for_cache(vm, method, most))) {
+        let next = || size_for_cache(vm, method, has * SHORTAGE_FACTOR, most);
+        match misses.map(|reads| (reads, next())) {
             Some((reads, Some(size))) => {
                 answer
                     .from_spare
@@ -77,10 +78,15 @@ impl Evaluation<'_> {
     }
 }
 
-/// The next size of a guest whose cache is too small, up to `most`; `None` if its NUMA nodes have no capacity for it.
-pub(super) fn size_for_cache(vm: &VmView, method: &UsableMethod, most: Size) -> Option<Size> {
+/// The next size of a guest whose cache is too small: `wanted`, up to `most`. `None` if its NUMA nodes have no capacity for it.
+pub(super) fn size_for_cache(
+    vm: &VmView,
+    method: &UsableMethod,
+    wanted: Size,
+    most: Size,
+) -> Option<Size> {
     let (has, stops) = (method.allocation, &method.valid_sizes);
-    let mut size = stops.stop_at_least(has * SHORTAGE_FACTOR).min(most);
+    let mut size = stops.stop_at_least(wanted).min(most);
     if let Some(free) = &vm.memory.bound_free {
         let capacity = free.get()?.saturating_sub(NUMA_RESERVE);
         size = size.min(stops.stop_at_most(has + capacity.into()));

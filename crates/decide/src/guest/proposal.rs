@@ -66,6 +66,8 @@ pub(crate) struct Proposal {
     pub(crate) adjustment_if_refused: Option<Box<Adjustment>>,
     /// The memory that the guest gives up first, if another one needs it.
     pub(crate) surplus: Option<Surplus>,
+    /// The memory that the guest holds for its page cache above its configured size.
+    pub(crate) grown_cache: Size,
     /// The scale-up that the guest gets from idle memory of the node.
     pub(crate) cache_request: Option<CacheRequest>,
     /// The limit of a shrink, if the guest may leave vCPUs offline.
@@ -165,6 +167,7 @@ impl Proposal {
             adjustment: None,
             adjustment_if_refused: None,
             surplus: None,
+            grown_cache: Size::ZERO,
             cache_request: None,
             unplugging: None,
             restores_vcpus: false,

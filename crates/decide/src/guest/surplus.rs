@@ -14,6 +14,7 @@ use super::{Evaluation, live, watchdog};
 use crate::gates;
 use crate::learned::Learned;
 use crate::policy;
+use crate::tuning::WORTHWHILE;
 
 /// The sizes to which a guest can shrink now, if another guest needs its surplus.
 #[derive(Debug, Clone)]
@@ -23,6 +24,15 @@ pub(crate) struct Surplus {
     pub(crate) without_lead: Size,
     /// The size without the added page cache too, of which only as much goes as is needed.
     pub(crate) least: Size,
+}
+
+impl Surplus {
+    /// The size at which a guest of this `size` has given up `amount`, or as much of it as is a surplus.
+    pub(crate) fn size_without(&self, size: Size, amount: Size) -> Size {
+        let stops = &self.method.valid_sizes;
+        let end = stops.stop_at_most(size - amount.max(WORTHWHILE.into()));
+        end.max(self.least).min(size)
+    }
 }
 
 impl Evaluation<'_> {

@@ -530,7 +530,7 @@ fn all_memory(vm: &VmView) -> Mib {
 }
 
 /// Whether the balloon of `vm` can still be on its way to [`size_at_start`].
-fn boots(vm: &VmView) -> bool {
+pub(crate) fn boots(vm: &VmView) -> bool {
     !vm.resumed && vm.uptime.get().is_some_and(|up| up < MemoryDemand::BOOT)
 }
 

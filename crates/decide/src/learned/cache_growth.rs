@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::tuning::{CACHE_READS_LAST, GROWN_CACHE_KEPT};
 use vm_autoscale_model::{ChangeResult, Mib, Moment, Reason, Size};
 
 /// The scale-ups for one page cache.
@@ -12,35 +13,50 @@ pub(crate) struct CacheGrowth {
     pub(crate) to: Size,
     /// The highest need since the first.
     pub(crate) peak: Size,
-    /// The most that the guest has read in a second below its maximum.
-    pub(crate) reads: Mib,
-    /// Whether the reads were lower at the maximum.
-    pub(crate) has_helped: bool,
     /// The time at which the memory goes back, unless the guest reads heavily again.
     pub(crate) until: Moment,
 }
 
 impl CacheGrowth {
-    /// The state after the change `done`. A new cache is kept `until` that time.
-    pub(crate) fn after(last: Option<Self>, done: &ChangeResult, until: Moment) -> Option<Self> {
+    /// The state after the change `done`.
+    pub(crate) fn after(last: Option<Self>, done: &ChangeResult) -> Option<Self> {
         let change = &done.change;
-        let Reason::CacheTooSmall { reads } = change.reason.cause() else {
-            return last;
-        };
-        if !done.outcome.moved() {
+        if !matches!(change.reason.cause(), Reason::CacheTooSmall { .. }) || !done.outcome.moved() {
             return last;
         }
-        let first = last.unwrap_or(Self {
-            from: change.from.into(),
-            to: Size::ZERO,
-            peak: Size::ZERO,
-            reads: Size::from(*reads).to_mib(),
-            has_helped: false,
-            until,
-        });
         Some(Self {
+            from: last.map_or(change.from.into(), |last| last.from),
             to: change.to.into(),
-            ..first
+            peak: last.map_or(Size::ZERO, |last| last.peak),
+            until: done.at + GROWN_CACHE_KEPT,
         })
+    }
+}
+
+/// The reads with a full page cache since the last change of the guest's memory, while they last without a break.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct CacheReads {
+    since: Moment,
+    last: Moment,
+    amount: Size,
+}
+
+impl CacheReads {
+    /// The state after a tick at which the guest reads this much `per_second`.
+    pub(crate) fn after(before: Option<Self>, per_second: Mib, now: Moment) -> Self {
+        // A time in the future comes from a clock that was set back.
+        let before = before.filter(|before| before.last <= now);
+        Self {
+            since: before.map_or(now, |before| before.since),
+            last: now,
+            amount: before.map_or(Size::ZERO, |before| {
+                before.amount + Size::from(per_second) * now.since(before.last).as_secs_f64()
+            }),
+        }
+    }
+
+    /// The amount that the guest has read, once the reads have lasted for a minute.
+    pub(crate) fn lasting(self) -> Option<Size> {
+        (self.last.since(self.since) >= CACHE_READS_LAST).then_some(self.amount)
     }
 }

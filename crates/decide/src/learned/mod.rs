@@ -27,7 +27,8 @@ mod transfer;
 mod virtio_mem;
 
 pub(crate) use backoff::Failures;
-pub(crate) use balloon::{BalloonState, size_at_start, size_for_file};
+pub(crate) use balloon::{BalloonState, boots, size_at_start, size_for_file};
+pub(crate) use cache_growth::CacheReads;
 pub(crate) use manual_edit_hold::ManualEditHold;
 pub(crate) use resource::{ReachedCap, ResourceLearned};
 pub(crate) use rise::Rise;
@@ -310,7 +311,6 @@ impl Learned {
                 later(&mut resource.undone);
                 later(&mut resource.refused);
                 later(&mut resource.keep_cache_until);
-                later(&mut resource.no_cache_growth_until);
                 if let Some(growth) = &mut resource.cache_growth {
                     growth.until = growth.until + advance;
                 }

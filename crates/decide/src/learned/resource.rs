@@ -6,14 +6,14 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::boots::Boots;
-use super::cache_growth::CacheGrowth;
+use super::cache_growth::{CacheGrowth, CacheReads};
 use super::kills::Kills;
 use super::lead::Lead;
 use super::offline_vcpus::OfflineVcpus;
 use super::virtio_mem::Plugging;
 use super::{BalloonState, Rise};
 use crate::policy;
-use crate::tuning::{CACHE_KEPT_AFTER_SHRINK, CACHE_MISSED_AFTER_SHRINK, GROWN_CACHE_KEPT};
+use crate::tuning::{CACHE_KEPT, CACHE_KEPT_AFTER_SHRINK, CACHE_MISSED_AFTER_SHRINK};
 use vm_autoscale_model::{Caps, ChangeResult, MOST_CHANGES, Moment, Outcome, Per, PolicyKind};
 
 /// The time after a refusal in which the hysteresis of the capacity applies.
@@ -87,9 +87,9 @@ pub(crate) struct ResourceLearned {
     /// The memory that the guest has got for its page cache above its configured size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cache_growth: Option<CacheGrowth>,
-    /// The end of the time without such growth, after it has not helped.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) no_cache_growth_until: Option<Moment>,
+    /// The reads that can lead to such growth.
+    #[serde(skip)]
+    pub(crate) cache_reads: Option<CacheReads>,
     /// The minutes since 1970 of the last changes, oldest first; at most [`MOST_CHANGES`].
     #[serde(default)]
     pub(crate) changes: VecDeque<i64>,
@@ -148,16 +148,16 @@ impl ResourceLearned {
         self.last_change.filter(|at| Some(*at) != self.taken_over)
     }
 
-    /// The time until which a guest that reads heavily at `now` keeps its page cache: for the `usual` time, or for longer if a shrink
+    /// The time until which a guest that reads heavily at `now` keeps its page cache up to its configured size. It is later if a shrink
     /// has caused the reads.
-    pub(crate) fn cache_kept_until(&self, usual: Duration, now: Moment) -> Moment {
+    pub(crate) fn cache_kept_until(&self, now: Moment) -> Moment {
         let was_shrunk = self
             .last_shrink
             .is_some_and(|at| at <= now && now.since(at) <= CACHE_MISSED_AFTER_SHRINK);
         if was_shrunk {
             now + CACHE_KEPT_AFTER_SHRINK
         } else {
-            now + usual
+            now + CACHE_KEPT
         }
     }
 
@@ -222,7 +222,7 @@ impl ResourceLearned {
         self.boots = Boots::default();
         self.lead = None;
         self.cache_growth = None;
-        self.no_cache_growth_until = None;
+        self.cache_reads = None;
     }
 
     pub(crate) fn forget_policies(&mut self) {
@@ -252,11 +252,11 @@ impl ResourceLearned {
         let skips = self.skipped.take().map_or(0, |(in_a_row, _)| in_a_row);
         self.balloon.record_change(done);
         self.lead = Lead::after(self.lead, done);
-        let kept_until = self.cache_kept_until(GROWN_CACHE_KEPT, done.at);
-        self.cache_growth = CacheGrowth::after(self.cache_growth, done, kept_until);
+        self.cache_growth = CacheGrowth::after(self.cache_growth, done);
         self.offline_vcpus.record_change(done);
         if done.outcome.moved() {
             self.last_change = Some(done.at);
+            self.cache_reads = None;
             self.reset_readings();
             self.count_change(done.at);
         }

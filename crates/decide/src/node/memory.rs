@@ -26,13 +26,14 @@ use crate::learned::{BalloonState, Learned};
 use crate::readings::{
     is_starting, pending_growth, pending_release, remaining_changes, running, unselected,
 };
-use crate::tuning::{FREED_DURING_START, SLACK};
+use crate::tuning::{ARRIVAL_FILLS, FREED_DURING_START, KVM_BALLOON_FREES, SLACK};
 use terms::Terms;
 
 /// The memory of the node in this tick. Free amounts are above the reserve, and negative below it.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct NodeMemory {
     pub(crate) total: Size,
+    reserve: Size,
     /// The memory that the node has for its VMs, and the sum of their configured sizes.
     pub(crate) capacity: Size,
     pub(crate) configured: Size,
@@ -49,6 +50,8 @@ pub(crate) struct NodeMemory {
     pub(crate) of_windows: Size,
     /// The memory that `max_memory` and `memory_overcommit` leave.
     under_limits: Size,
+    /// The memory that page caches above the configured sizes may still take.
+    for_caches: Size,
     /// The commitments beyond the node's memory that `memory_overcommit` allows.
     overcommit: Size,
     /// The memory that guests may use but do not occupy yet.
@@ -102,6 +105,8 @@ struct Managed {
     below_configured: Size,
     /// The same for the `balloon` in their files, which VMs get at any power cycle.
     below_file: Size,
+    /// The memory that pvestatd would still give to auto-ballooned VMs on a node below its target.
+    withheld: Size,
 
     /// The memory above their targets that starting VMs touch before their balloons arrive.
     overshoot: Size,
@@ -162,6 +167,10 @@ impl Managed {
         let in_file = memory.balloon.configured.unwrap_or_default();
         self.below_file += (Size::from(in_file) - occupied - untouched).max(Size::ZERO);
 
+        if memory.auto_ballooning().can_raise() {
+            self.withheld += (configured - target).max(Size::ZERO);
+        }
+
         if target < current {
             self.shrinking.insert(vm.id, target.to_mib());
         }
@@ -201,6 +210,7 @@ impl NodeMemory {
 
         Ok(Self {
             total: terms.total,
+            reserve: reported - terms.above_reserve,
             capacity: terms.capacity(),
             configured: terms.configured(),
             available: terms.above_reserve - terms.managed.growing,
@@ -210,6 +220,7 @@ impl NodeMemory {
             of_others: terms.of_others(),
             of_windows: terms.of_windows,
             under_limits: terms.under_limits(),
+            for_caches: terms.for_caches(),
             overcommit: terms.overcommit(),
             untouched: terms.untouched(),
             requested: terms.requested,
@@ -303,11 +314,29 @@ impl NodeMemory {
         (free - kept).min(free).min(self.under_limits)
     }
 
+    /// The free memory for page caches above the configured size.
+    pub(crate) fn for_caches(&self) -> Size {
+        (self.uncommitted() - self.buffer - self.set_aside).min(self.for_caches)
+    }
+
+    /// The memory that such caches must give up, because the node has filled since they grew.
+    pub(crate) fn owed_by_caches(&self) -> Size {
+        -self.for_caches - self.being_freed - self.slack()
+    }
+
+    /// The largest such cache that its balloon frees before an arriving VM has filled the node, if all caches together hold `held`. The
+    /// balloons move at once, a second after the arrival has begun.
+    pub(crate) fn largest_cache(&self, held: Size) -> Size {
+        let seconds = (self.uncommitted() + self.reserve + held) / ARRIVAL_FILLS;
+        KVM_BALLOON_FREES * (seconds - 1.0)
+    }
+
     /// Subtracts a scale-up from all free amounts.
     pub(crate) fn hand_out(&mut self, amount: Size) {
         self.available -= amount;
         self.free -= amount;
         self.under_limits -= amount;
+        self.for_caches -= amount;
     }
 
     /// Why the node is low on memory, if it has `refused` this much to guests.

@@ -8,7 +8,7 @@ use super::memory_rule::capacity_for;
 use crate::guest::proposal::Proposal;
 use crate::guest::request::Demand;
 use crate::guest::surplus::Surplus;
-use crate::tuning::{CACHE_STEP, WORTHWHILE};
+use crate::tuning::CACHE_STEP;
 
 /// Takes as much surplus as the node lacks after it has `granted` this much to scale-ups. Unused leads go before caches.
 pub(super) fn reclaim(proposals: &mut [&mut Proposal], memory: &NodeMemory, granted: Size) {
@@ -27,7 +27,7 @@ pub(super) fn reclaim(proposals: &mut [&mut Proposal], memory: &NodeMemory, gran
     };
 
     let mut holders = Vec::from_iter(proposals.iter_mut().filter_map(|proposal| {
-        let surplus = proposal.surplus.take()?;
+        let surplus = proposal.surplus.clone()?;
         Some((proposal, surplus))
     }));
     // The largest lead comes first, so that few guests change.
@@ -42,56 +42,93 @@ pub(super) fn reclaim(proposals: &mut [&mut Proposal], memory: &NodeMemory, gran
             *size = surplus.without_lead;
         }
     }
+    let mut owed_by_caches = memory.owed_by_caches();
     for ((proposal, surplus), mut size) in holders.into_iter().zip(sizes) {
-        let method = surplus.method;
-        if lacks > Size::ZERO {
-            let end = (method.valid_sizes).stop_at_most(size - lacks.max(WORTHWHILE.into()));
-            let end = end.max(surplus.least).min(size);
+        let amount = lacks.max(owed_by_caches.min(proposal.grown_cache));
+        if amount > Size::ZERO {
+            let end = surplus.size_without(size, amount);
             lacks -= size - end;
+            owed_by_caches -= size - end;
             size = end;
         }
-        if method.shrinks_to(size) {
-            let reason = Reason::ReclaimedForNode {
-                enough: method.amount(surplus.least),
-                cause: Some(cause),
-            };
-            proposal.set_target(method, size, reason);
-        }
+        take(proposal, surplus, size, cause);
     }
 }
 
-/// Gives idle memory to the page caches that ask for it, by priority. Nothing is idle while any guest waits for memory or must shrink.
+/// Gives free memory to the page caches that ask for it, by priority. Nothing is free while any guest waits for memory or must shrink.
 pub(super) fn grow_caches(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
     if proposals.iter().all(|p| p.cache_request.is_none()) {
         return;
     }
-    let is_contested = proposals.iter().any(|p| {
-        p.refused.is_some() || matches!(p.verdict.reason, Reason::ReclaimedForNode { .. })
-    });
-    let mut idle = if is_contested || memory.unknown.is_some() {
+    let is_contested = memory.unknown.is_some()
+        || proposals.iter().any(|p| {
+            p.refused.is_some() || matches!(p.verdict.reason, Reason::ReclaimedForNode { .. })
+        });
+    let mut free = if is_contested {
         Size::ZERO
     } else {
-        let uncommitted = memory.uncommitted() - memory.buffer - memory.set_aside;
-        uncommitted.min(capacity_for(Demand::Extra, 0, proposals, memory).0)
+        memory
+            .for_caches()
+            .min(capacity_for(Demand::Extra, 0, proposals, memory).0)
     };
 
-    let mut askers = Vec::from_iter(proposals.iter_mut().filter(|p| p.target.is_none()));
-    askers.sort_by_key(|p| std::cmp::Reverse(p.priority));
-    for proposal in askers {
+    let largest = memory.largest_cache(proposals.iter().map(|p| p.grown_cache).sum());
+
+    let mut guests = Vec::from_iter(proposals.iter_mut().filter(|p| p.target.is_none()));
+    guests.sort_by_key(|p| std::cmp::Reverse(p.priority));
+    // The highest priority that got too little, and what it lacks.
+    let mut waiting = None;
+    for proposal in &mut guests {
         let Some(request) = proposal.cache_request.take() else {
             continue;
         };
         let method = request.method;
         let reads = Amount::Memory(request.reads);
-        let most = method.valid_sizes.stop_at_most(method.allocation + idle);
-        let to = request.to.min(most);
-        if to >= request.to.min(method.allocation + CACHE_STEP.into()) {
-            idle -= to - method.allocation;
+        let up_to = |more: Size| {
+            request
+                .to
+                .min(method.valid_sizes.stop_at_most(method.allocation + more))
+        };
+        let allowed = up_to(largest - proposal.grown_cache);
+        let to = allowed.min(up_to(free));
+        let least = request.to.min(method.allocation + CACHE_STEP.into());
+        let is_outranked = waiting.is_some_and(|(priority, _)| priority > proposal.priority);
+        if !is_outranked && to >= least {
+            free -= to - method.allocation;
             memory.hand_out(to - method.allocation);
             proposal.set_target(method, to, Reason::CacheTooSmall { reads });
         } else {
+            if allowed >= least {
+                waiting.get_or_insert((proposal.priority, allowed - method.allocation));
+            }
             let obstacle = CacheObstacle::NoIdleMemory;
             proposal.verdict.small_cache = Some(SmallCache { reads, obstacle });
         }
+    }
+
+    let Some((priority, mut lacks)) = waiting else {
+        return;
+    };
+    if is_contested || memory.being_freed > Size::ZERO {
+        return;
+    }
+    let yields = |p: &Proposal| p.priority < priority && p.grown_cache > Size::ZERO;
+    for proposal in guests.into_iter().rev().filter(|p| yields(p)) {
+        if let Some(surplus) = proposal.surplus.take().filter(|_| lacks > Size::ZERO) {
+            let size = surplus.size_without(surplus.method.allocation, lacks);
+            lacks -= surplus.method.allocation - size;
+            take(proposal, surplus, size, ReclaimCause::Growth);
+        }
+    }
+}
+
+/// Plans that the guest gives up its `surplus` down to `size`.
+fn take(proposal: &mut Proposal, surplus: Surplus, size: Size, cause: ReclaimCause) {
+    if surplus.method.shrinks_to(size) {
+        let reason = Reason::ReclaimedForNode {
+            enough: surplus.method.amount(surplus.least),
+            cause: Some(cause),
+        };
+        proposal.set_target(surplus.method, size, reason);
     }
 }

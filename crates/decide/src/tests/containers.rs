@@ -72,3 +72,21 @@ fn only_memory_pressure_keeps_a_container_above_its_configured_size() {
     assert!(is_held(16, None) && is_held(8, Some(NOW)));
     assert!(!is_held(8, None));
 }
+
+#[test]
+fn a_container_that_waits_for_its_page_cache_gets_nothing_above_its_configured_size() {
+    let grows = |need| {
+        let mut harness = may_grow(16_384);
+        let memory = &mut harness.vm(101).memory;
+        memory.resident = Reading::known(Mib(need), NOW, Source::Cgroup);
+        memory.touched = Reading::unknown("only VMs have this reading");
+        memory.need = memory_need(need).map(|need| vm_autoscale_model::MemoryNeed {
+            pressure: true,
+            available: None,
+            ..need
+        });
+        let changes = harness.tick().changes;
+        (changes.iter()).any(|change| change.method == Method::Limit && change.grows())
+    };
+    assert!(grows(15_500) && !grows(4096));
+}

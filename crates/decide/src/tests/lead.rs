@@ -202,3 +202,13 @@ fn a_fast_peak_far_below_the_size_is_not_taken_for_an_oom_kill() {
     run(&mut harness, 101, job.into_iter().chain(steady(3756, 600)));
     assert_eq!(size(&mut harness, 101), 8192);
 }
+
+#[test]
+fn a_boot_whose_programs_fit_is_no_rise() {
+    for (programs, grows) in [(3072, false), (4096, true)] {
+        let mut harness = node_with([prepared(101)], 40_000);
+        harness.vm(101).cpu.is_booting = true;
+        run(&mut harness, 101, (1024..=programs).step_by(1024));
+        assert_eq!(size(&mut harness, 101) > SIZE, grows, "{programs}");
+    }
+}

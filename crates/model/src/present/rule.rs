@@ -47,9 +47,9 @@ pub fn cache_rule(reason: &Reason) -> Option<&'static str> {
         | Reason::UnusedCache { .. } => Some(
             "If the guest keeps reading from disk with a full page cache, it grows by half, up to its configured size. It keeps \
              this memory for three hours after the last such reads, or for a day if they came within an hour after a shrink. \
-             On a full node, the agent takes this memory from the idle caches of VMs with the same or a lower priority. For \
-             small reads, as of a database, the guest grows on to a maximum that you have set, but only with idle memory, \
-             which any other guest gets first.",
+             On a full node, the agent takes this memory from the idle caches of VMs with the same or a lower priority. With \
+             memory.grow_for_cache, it grows on to its maximum after a minute of such reads, but only with free memory, which \
+             any guest in need gets first. That memory goes back an hour after the reads have ended.",
         ),
         _ => None,
     }

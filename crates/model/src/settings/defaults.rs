@@ -68,6 +68,7 @@ impl Default for VmSettings {
                 max: None,
                 method: MemoryMethod::Auto,
                 unplug: false,
+                grow_for_cache: false,
                 rule: ResourceSettings {
                     patience: Duration::from_secs(1800),
                     ..ResourceSettings::new(

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use crate::guest::GuestSystem;
 use vm_autoscale_model::{Mib, Moment};
-use vm_autoscale_pve::DiskReads;
 use vm_autoscale_pve::qmp::{Answers, GuestStats};
 
 /// The age of the last reading at which a query includes the counter again. pvestatd reads the counter every 10 s, too.
@@ -22,23 +21,14 @@ const SLOWLY_DUE_AFTER: Duration = Duration::from_secs(45);
 /// of the memory (mm/page_alloc.c: __setup_per_zone_wmarks). `lowmem_reserve_ratio` adds at most a 256th for each lower
 /// zone.
 const LITTLE_FREE: Mib = Mib(256);
-/// Reads of at least this mean size in bytes are a stream. Linux reads a file ahead in requests of 128 KiB or more (`VM_READAHEAD_PAGES`),
-/// and a database reads pages of 8 or 16 KiB.
-const STREAM_REQUEST: u64 = 96 << 10;
 
 /// The counters of one reading.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Counters {
-    pub(crate) reads: DiskReads,
+    /// The bytes that the guest has read from its disks.
+    pub(crate) read: u64,
     /// The bytes that can have been in the cache before.
     pub(crate) reread: u64,
-}
-
-/// The reads in one interval.
-#[derive(Debug, Clone, Copy)]
-struct Rate {
-    per_second: Mib,
-    are_small: bool,
 }
 
 /// The readings of one guest since its cache is full.
@@ -50,8 +40,8 @@ pub(crate) struct CacheMisses {
     unfilled: Mib,
     /// The time of the last reading of the counter, and its values.
     last: Option<(Moment, Counters)>,
-    /// The last two intervals.
-    rates: [Option<Rate>; 2],
+    /// The reads per second in the last two intervals.
+    rates: [Option<Mib>; 2],
     /// Whether the intervals are those of a guest that is not managed.
     is_slow: bool,
     /// Whether the next query must include the counter.
@@ -77,10 +67,7 @@ impl CacheMisses {
         let unfilled = (self.unfilled + size).saturating_sub(had);
         self.unfilled = if is_windows { unfilled } else { Mib::ZERO };
         let reads = answers.disk_reads.clone().and_then(Result::ok);
-        let counters = reads.map(|reads| Counters {
-            reads,
-            reread: reads.bytes,
-        });
+        let counters = reads.map(|read| Counters { read, reread: read });
         let is_full = is_windows || is_cache_full(stats);
         self.record_counters(now, size, is_full, counters);
     }
@@ -105,16 +92,12 @@ impl CacheMisses {
             let last = self.last.replace((now, counters));
             let rate = last.and_then(|(then, before)| {
                 // The counters fall if a disk is removed.
-                let read = counters.reads.bytes.checked_sub(before.reads.bytes)?;
+                let read = counters.read.checked_sub(before.read)?;
                 let reread = counters.reread.checked_sub(before.reread)?;
-                let requests = (counters.reads.requests).saturating_sub(before.reads.requests);
                 let was_full = self.unfilled == Mib::ZERO;
                 self.unfilled = self.unfilled.saturating_sub(Mib::from_bytes(read));
                 let per_second = read.min(reread).checked_div(now.since(then).as_secs())?;
-                was_full.then(|| Rate {
-                    per_second: Mib::from_bytes(per_second),
-                    are_small: read < requests.saturating_mul(STREAM_REQUEST),
-                })
+                was_full.then(|| Mib::from_bytes(per_second))
             });
             self.rates = [self.rates[1], rate];
         }
@@ -128,12 +111,7 @@ impl CacheMisses {
 
     /// The amount that the guest has read each second in both of the last two intervals.
     pub(crate) fn per_second(&self) -> Option<Mib> {
-        Some(self.rates[0]?.per_second.min(self.rates[1]?.per_second))
-    }
-
-    /// Whether the reads of both intervals were too small for a stream.
-    pub(crate) fn are_small(&self) -> bool {
-        (self.rates.iter()).all(|rate| rate.is_some_and(|rate| rate.are_small))
+        Some(self.rates[0]?.min(self.rates[1]?))
     }
 }
 
@@ -187,10 +165,7 @@ mod tests {
                     virtio_mem: None,
                 }),
                 guest_stats: Ok(Some(stats)),
-                disk_reads: misses.is_due.then_some(Ok(DiskReads {
-                    bytes: read.0 << 20,
-                    requests: read.0,
-                })),
+                disk_reads: misses.is_due.then_some(Ok(read.0 << 20)),
                 ..Answers::timed_out()
             };
             readings += u32::from(misses.is_due);
@@ -214,27 +189,21 @@ mod tests {
     }
 
     #[test]
-    fn only_small_reads_of_files_that_were_cached_are_those_of_a_database() {
-        let of_container = |request_kib: u64, reread_mib: u64| {
+    fn a_container_counts_only_the_reads_of_files_that_were_cached() {
+        let of_container = |reread_mib: u64| {
             let mut misses = CacheMisses::default();
             for second in (0..=30).step_by(10) {
-                let bytes = (40 * second) << 20;
                 let counters = Counters {
-                    reads: DiskReads {
-                        bytes,
-                        requests: bytes.checked_div(request_kib << 10).unwrap_or(0),
-                    },
+                    read: (40 * second) << 20,
                     reread: (reread_mib * second) << 20,
                 };
                 let now = Moment::default() + Duration::from_secs(second);
                 misses.record_counters(now, Mib(1024), true, Some(counters));
             }
-            (misses.per_second(), misses.are_small())
+            misses.per_second()
         };
-        assert_eq!(of_container(8, 40), (Some(Mib(40)), true));
-        assert_eq!(of_container(128, 40), (Some(Mib(40)), false));
-        assert_eq!(of_container(8, 0), (Some(Mib::ZERO), true));
-        assert_eq!(of_container(0, 40), (Some(Mib(40)), false));
+        assert_eq!(of_container(40), Some(Mib(40)));
+        assert_eq!(of_container(0), Some(Mib::ZERO));
     }
 
     #[test]

@@ -6,7 +6,6 @@ use serde_json::value::RawValue;
 
 use super::connection::Connection;
 use super::session::Refusal;
-use crate::DiskReads;
 use crate::pvesh::word;
 use vm_autoscale_model::{Mib, Moment, VirtioMem, sanitize};
 
@@ -52,7 +51,7 @@ pub struct Answers {
     /// The memory that QEMU gives the guest.
     pub memory: QueryResult<MemorySize>,
     /// What the guest has read from its disks; `None` if that was not queried.
-    pub disk_reads: Option<QueryResult<DiskReads>>,
+    pub disk_reads: Option<QueryResult<u64>>,
     /// The point at which the connection timed out or broke; `None` if it lasted for all queries about sizes.
     pub cut_off: Option<CutOff>,
 }
@@ -367,17 +366,12 @@ struct Disk {
 #[derive(Deserialize)]
 struct DiskCounters {
     rd_bytes: u64,
-    #[serde(default)]
-    rd_operations: u64,
 }
 
 /// The bytes are the sum that Proxmox VE shows as `diskread` (QemuServer.pm: vmstatus).
-fn disk_reads(disks: &[Disk]) -> DiskReads {
-    let reads = disks.iter().map(|disk| DiskReads {
-        bytes: disk.stats.rd_bytes,
-        requests: disk.stats.rd_operations,
-    });
-    reads.sum()
+fn disk_reads(disks: &[Disk]) -> u64 {
+    let bytes = disks.iter().map(|disk| disk.stats.rd_bytes);
+    bytes.fold(0, u64::saturating_add)
 }
 
 /// The format of `guest-stats`.

@@ -428,13 +428,7 @@ async fn disk_reads_are_the_sum_of_all_disks_and_their_failure_keeps_the_other_a
     let answers = ask(json!({"return": [disk(512), disk(4096)]})).await;
     assert_eq!(
         (&answers.disk_reads, answers.failure()),
-        (
-            &Some(Ok(crate::DiskReads {
-                bytes: 4608,
-                requests: 4
-            })),
-            None
-        )
+        (&Some(Ok(4608)), None)
     );
 
     let answers = ask(json!({"error": {"class": "GenericError", "desc": "no disks"}})).await;

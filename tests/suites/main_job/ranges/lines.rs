@@ -99,7 +99,8 @@ fn a_preparation_raises_no_minimum_and_is_no_manual_edit() {
         state["vms"][5]["cpu"]["min"] == 1.0 && state["vms"][5]["cpu"]["max"] == 8.0
     });
     eventually("the balloon is full", || node.vm(104).balloon_mib < 8500);
-    node.set_load(104, |load| load.memory_mib = 7400.0.into());
+    // The VM has just booted, so it grows only for programs that do not fit.
+    node.set_load(104, |load| load.memory_mib = 7750.0.into());
     eventually("the VM with the pasted command grows", || {
         node.vm(104).balloon_mib > 8500
     });

@@ -10,7 +10,7 @@ pub const END: u32 = 24 * 3600;
 pub const OWN_USE: i64 = 2048;
 /// The memory of a QEMU process beside that of its guest.
 pub const QEMU: i64 = 150;
-/// The tag of the profile whose guests may grow to twice their configured size. All other settings are the built-in ones.
+/// The tag of the profile whose guests may grow to twice their configured size, also for a cache. All other settings are the built-in ones.
 pub const LARGE: &str = "autoscale-large";
 /// The same with `policy: threshold`.
 pub const LARGE_BY_THRESHOLD: &str = "autoscale-threshold";
@@ -193,7 +193,8 @@ pub enum What {
     CachesFill {
         lasts: u32,
     },
-    /// For `lasts` seconds, a VM reads `mib` of files again and again. A database reads small pages, and a backup reads a stream.
+    /// For `lasts` seconds, a VM reads `mib` of files again and again. A database reads small pages, and a backup reads a stream; the agent
+    /// sees no difference.
     Reads {
         vm: u32,
         mib: i64,

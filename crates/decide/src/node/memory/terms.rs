@@ -10,7 +10,9 @@ use vm_autoscale_model::{
 use super::Managed;
 use crate::learned::Learned;
 use crate::readings::{running, unselected};
-use crate::tuning::{BUFFER, BUFFER_RANGE, CLEARLY_AVAILABLE, FREED_DURING_START, SLACK};
+use crate::tuning::{
+    BUFFER, BUFFER_RANGE, CACHES_FILL_NODE, CLEARLY_AVAILABLE, FREED_DURING_START, SLACK,
+};
 
 /// The readings of one tick, from which the terms follow.
 pub(super) struct Terms<'a> {
@@ -162,6 +164,12 @@ impl<'a> Terms<'a> {
         let by_usage = self.most_used() - self.used() - self.managed.growing;
         let uncommitted = self.most_committed() - self.used() - self.counted() - self.of_others();
         by_usage.min(uncommitted - self.managed.below_file)
+    }
+
+    /// The ARC counts as used here, because it is the cache of all other guests.
+    pub(super) fn for_caches(&self) -> Size {
+        let used = self.used() + self.demand.arc.into() + self.managed.above_configured;
+        self.total * CACHES_FILL_NODE - used - self.managed.withheld
     }
 
     pub(super) fn tolerated(&self) -> Size {

@@ -270,6 +270,7 @@ impl Agent {
             large.relative.cpu_max,
             large.relative.memory_max,
         ) = ("large".to_owned(), twice, twice);
+        large.memory.grow_for_cache = true;
         let by_threshold = VmSettings {
             profile: "threshold".to_owned(),
             policy: PolicyKind::Threshold,

@@ -335,11 +335,10 @@ impl Watch {
         let reads = qemu.programs.disk_reads(qemu.cache).filter(|_| is_full);
         self.full_since
             .take_if(|(_, size)| reads.is_none() || actual > *size);
-        if let Some((read, is_stream)) = reads
+        if let Some(read) = reads
             && now - self.full_since.get_or_insert((now, actual)).0 >= MISSES_SHOW
         {
             memory.cache_misses = Some(mib(read));
-            memory.has_small_reads = !is_stream;
         }
         let known = self.need.clone().filter(|need| need.value().is_some());
         let is_known = known.is_some();

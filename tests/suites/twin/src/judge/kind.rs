@@ -15,8 +15,8 @@ pub enum Kind {
     OwnShrink,
     ShrinksAndGrows,
     GrowsWithoutNeed,
-    /// A guest grows beyond its configured size for a page cache, although it runs no database.
-    GrowsForStream,
+    /// A guest grows beyond its configured size for a page cache, although it has not been reading for a minute.
+    GrowsWithoutReads,
     /// A command commits more memory than the node has.
     CommandOvercommits,
     /// The memory of a VM is not free at its start after `make-room`, although managed VMs have it idle.
@@ -142,7 +142,7 @@ impl Kind {
         match self {
             Self::HostKill(_) => sizes_fit,
             Self::StartRefused
-            | Self::GrowsForStream
+            | Self::GrowsWithoutReads
             | Self::CommandOvercommits
             | Self::ReleaseWaits
             | Self::ReleaseNeverEnds

@@ -344,15 +344,18 @@ impl Judge {
         }
     }
 
-    /// Judges a scale-up for a page cache, which only a database may get above its configured size.
+    /// Judges a scale-up for a page cache, which a guest may get above its configured size only after a minute of reads.
     fn check_cache_growth(&mut self, world: &World<'_>, done: &ChangeResult) {
         let (change, vm) = (&done.change, world.vm(done.change.vm.get()));
         let size = world.largest_size(vm);
-        let is_database = |event: &Event| matches!(event.what, What::Reads { vm: id, is_stream: false, .. } if id == vm.guest.id);
+        let has_lasted = |event: &Event| {
+            matches!(event.what, What::Reads { vm: id, .. } if id == vm.guest.id)
+                && event.at + 60 <= world.now
+        };
         let is_above = change.to.value() > (size + restored::overhead_of_ceiling(size) + 64) as f64;
-        if is_above && !world.past().any(is_database) {
+        if is_above && !world.past().any(has_lasted) {
             let what = format!("guest {}: {change}: {}", vm.guest.id, change.reason);
-            self.fail(world, Kind::GrowsForStream, what);
+            self.fail(world, Kind::GrowsWithoutReads, what);
         }
     }
 

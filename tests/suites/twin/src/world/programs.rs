@@ -56,14 +56,14 @@ impl Programs {
         self.base + self.risen
     }
 
-    /// The MiB that a [`What::Reads`] gets from the disk each second beside this page `cache`, and whether it is a stream. A database
+    /// The MiB that a [`What::Reads`] gets from the disk each second beside this page `cache`. A database
     /// waits for its disk, so it reads at full speed until nine tenths of its data fit.
-    pub(crate) fn disk_reads(&self, cache: i64) -> Option<(i64, bool)> {
-        let What::Reads { mib, is_stream, .. } = self.reads?.what else {
+    pub(crate) fn disk_reads(&self, cache: i64) -> Option<i64> {
+        let What::Reads { mib, .. } = self.reads?.what else {
             return None;
         };
         let missing = (mib - cache).max(0);
-        Some((DISK.min((DISK * 10 * missing + mib - 1) / mib), is_stream))
+        Some(DISK.min((DISK * 10 * missing + mib - 1) / mib))
     }
 
     /// The memory of the largest process.

@@ -317,10 +317,7 @@ impl Qemu {
 
         let available = (usable - self.used - WATERMARK).max(0);
         self.reclaimed += (self.cache - available).max(0);
-        let read = self
-            .programs
-            .disk_reads(self.cache)
-            .map_or(0, |(read, _)| read);
+        let read = self.programs.disk_reads(self.cache).unwrap_or(0);
         self.cache = (load.fill(guest, self.cache) + read).min(available);
         // Linux reports its free pages to the node, and Windows does not.
         let own = QEMU
