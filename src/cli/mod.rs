@@ -220,6 +220,7 @@ enum Command {
     Limits(limits::Args),
     /// Pause scaling; reclaimed memory is still returned if needed
     ///
+    /// The agent first takes back the memory above their configured sizes that guests do not use.
     /// The pause lasts until `resume`. A guest that is about to run out of memory still gets back what the agent has
     /// reclaimed from it. `release` also works during a pause.
     Pause(pause::Args),

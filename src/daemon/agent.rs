@@ -177,6 +177,7 @@ impl Agent {
                 plan.reclaimed.gaps.clear();
             }
             self.changes.executor.keep_hard_limits(&snapshot, &plan);
+            self.changes.executor.keep_oom_scores(&snapshot, &plan);
             self.changes.begin_all(&mut plan, &self.inputs.observer);
             self.follow_reclaimed(&plan.reclaimed);
             if snapshot.cluster.quorate.get() == Some(true) && snapshot.cluster.pause.is_none() {
@@ -518,8 +519,16 @@ impl Agent {
     pub(super) async fn stop(&mut self, why: &str) {
         commands::close(self);
         self.services.close();
-        let reduced = self.changes.return_what_fits();
+        let has_grown_guest = self.changes.reclaimed.killed_first.values().any(|it| *it);
+        let was_busy = !self.activity().changes().is_empty();
+        let mut reduced = self.changes.return_what_fits(&self.inputs.observer);
         self.finish(super::STOP_WITHIN).await;
+        // A running change has hidden its guest's unused growth, and reduced guests can get what the grown ones have given up.
+        if has_grown_guest && (was_busy || !reduced.is_empty()) {
+            self.changes.reclaimed = self.decide().await.1.reclaimed;
+            reduced = self.changes.return_what_fits(&self.inputs.observer);
+            self.finish(super::STOP_WITHIN).await;
+        }
         self.changes.executor.close_gaps().await;
         for (vm, size) in reduced {
             self.warn_of_reduced(vm, size);

@@ -62,14 +62,17 @@ impl Changes {
         }
     }
 
-    /// Starts to return the node's free memory before the agent stops. Returns the guests that stay reduced, with their
+    /// Starts to take back unused growth and to return the node's free memory before the agent stops. Returns the guests that stay reduced, with their
     /// configured sizes.
-    pub(super) fn return_what_fits(&mut self) -> BTreeMap<VmId, Mib> {
+    pub(super) fn return_what_fits(&mut self, guests: &Observer) -> BTreeMap<VmId, Mib> {
         let mut reduced = self.reclaimed.configured.clone();
         for change in std::mem::take(&mut self.reclaimed.at_stop) {
             if let Some(live) = self.reclaimed.live_size(&change) {
                 reduced.retain(|vm, size| (*vm, *size) != (live.vm, live.size));
                 self.set_live(change, live);
+            } else if !self.activity.is_changing(change.vm) && !self.activity.is_reserved(change.vm)
+            {
+                self.begin(vec![change], None, guests);
             }
         }
         reduced

@@ -29,6 +29,7 @@ use super::judge::{CommandResult, check_direction, judge, unrecorded_dimms};
 use super::lxc::Lxc;
 use super::methods;
 use super::online::Onliner;
+use super::oom_scores::OomScores;
 use super::qemu::Qemu;
 use super::setter::{SetError, Setter};
 use super::slots::{QmSlots, Slot};
@@ -64,6 +65,7 @@ pub struct Executor {
     pub(super) files: Mounted,
     pub(super) slots: QmSlots,
     onliner: Onliner,
+    pub(super) oom_scores: OomScores,
     /// Set in all earlier clones by [`Self::drop_decisions`].
     is_outdated: Arc<AtomicBool>,
 }
@@ -87,6 +89,7 @@ impl Executor {
         let pct = Setter::new(layout.clone(), node.clone(), GuestKind::Lxc, pct);
         Self {
             onliner: Onliner::new(&layout, &node),
+            oom_scores: OomScores::default(),
             qemu: Qemu::new(layout.clone(), setter.clone()),
             lxc: Lxc::new(layout.clone(), pct.clone()),
             pct,
@@ -307,7 +310,7 @@ impl Executor {
         change: &Change,
         reports: &mpsc::UnboundedSender<ExecutorUpdate>,
     ) -> Result<VmConfig, OutcomeCause> {
-        let authorization = self.authorize(change.vm).await?;
+        let authorization = self.authorize(change.vm, change.begins_pause()).await?;
         if let Some(baseline) = authorization.new_baseline {
             let _ = reports.send(ExecutorUpdate::BaselineStored {
                 vm: change.vm,
@@ -317,10 +320,14 @@ impl Executor {
         Ok(authorization.config)
     }
 
-    async fn authorize(&self, vm: VmId) -> Result<Authorization, OutcomeCause> {
+    async fn authorize(&self, vm: VmId, in_pause: bool) -> Result<Authorization, OutcomeCause> {
         let (files, layout, node) = (self.files.clone(), self.layout.clone(), self.node.clone());
         blocking(move || {
             let _lock = files.lock_shared_data();
+            if in_pause {
+                return cluster::authorize_in_pause(&files, &node, vm, clock::now())
+                    .map_err(OutcomeCause::from_error);
+            }
             match pause::for_node(&layout) {
                 Ok(None) => cluster::authorize(&files, &node, vm, clock::now())
                     .map_err(OutcomeCause::from_error),

@@ -12,6 +12,7 @@ mod judge;
 mod lxc;
 mod methods;
 mod online;
+mod oom_scores;
 mod qemu;
 mod repair;
 mod restore;

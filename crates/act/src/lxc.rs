@@ -61,7 +61,7 @@ const REBALANCED: Duration = Duration::from_secs(20);
 enum UsedCache {
     /// Reading it again is harm, which reverts the shrink.
     Stays,
-    /// It is above the configured size, and the node needs the memory or the admin has not asked for it.
+    /// It is above the configured size, and the agent takes it back.
     Goes,
 }
 
@@ -471,9 +471,9 @@ impl Actuator for Lxc {
                 match self.turns.take_if_free(vm) {
                     Ok(_turn) => {
                         let cache = match change.reason {
-                            Reason::ReclaimedForNode { .. } | Reason::UnusedCache { .. } => {
-                                UsedCache::Goes
-                            }
+                            Reason::ReclaimedForNode { .. }
+                            | Reason::UnusedCache { .. }
+                            | Reason::UnusedGrowth => UsedCache::Goes,
                             _ => UsedCache::Stays,
                         };
                         self.shrink(vm, from, &[], to, self.configured(vm).await, cache)

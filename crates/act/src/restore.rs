@@ -281,6 +281,7 @@ impl Executor {
         if kind == GuestKind::Lxc {
             self.close_gap(vm).await;
         }
+        self.restore_oom_score(kind, vm).await;
         self.setter(kind).clean_up_file(vm).await?;
         let (files, node) = (self.files.clone(), self.node.clone());
         blocking(move || {

@@ -59,10 +59,33 @@ pub fn authorize(
     vm: VmId,
     now: Moment,
 ) -> Result<Authorization, Denied> {
+    authorize_with(files, node, vm, now, true)
+}
+
+/// The same as [`authorize`] for a change that a pause does not forbid.
+///
+/// # Errors
+/// [`Denied`]: nothing may be changed.
+pub fn authorize_in_pause(
+    files: &impl SharedFiles,
+    node: &NodeName,
+    vm: VmId,
+    now: Moment,
+) -> Result<Authorization, Denied> {
+    authorize_with(files, node, vm, now, false)
+}
+
+fn authorize_with(
+    files: &impl SharedFiles,
+    node: &NodeName,
+    vm: VmId,
+    now: Moment,
+    obeys_pause: bool,
+) -> Result<Authorization, Denied> {
     if !files.quorate()? {
         return Err(FilesError::NoQuorum.into());
     }
-    if let Some(pause) = pause::for_cluster(files)? {
+    if obeys_pause && let Some(pause) = pause::for_cluster(files)? {
         return Err(Denied::State(OutcomeCause::ClusterPaused(pause.by)));
     }
     if let Some(state) = HaStatus::read(files)?.blocking_state(vm) {

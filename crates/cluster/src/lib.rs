@@ -36,8 +36,8 @@ pub mod weekly;
 
 pub use aftermath::{Aftermath, GuestState};
 pub use authorization::{
-    Authorization, Denied, IntentResult, adopt_requested_values, authorize, config_digest,
-    read_config_text, record_intent, write_size,
+    Authorization, Denied, IntentResult, adopt_requested_values, authorize, authorize_in_pause,
+    config_digest, read_config_text, record_intent, write_size,
 };
 pub use baseline::Baseline;
 pub use copies::{CloneOrigin, Sources};

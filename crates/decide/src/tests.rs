@@ -1,5 +1,6 @@
 //! Tests of decisions over several ticks.
 
+mod absence;
 mod backoff;
 mod blocked;
 mod boots;

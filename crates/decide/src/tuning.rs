@@ -108,5 +108,7 @@ pub(crate) const SLOW_USAGE_COUNTS: f64 = 2.0;
 pub(crate) const FAST_USAGE_COUNTS: f64 = 20.0;
 /// The wait between two shrinks that belong together: long enough for two readings at the new size.
 pub(crate) const BETWEEN_STEPS: Duration = Duration::from_secs(10);
+/// The time at the beginning of a pause in which the agent takes back unused growth. It outlasts a running change.
+pub(crate) const PAUSE_BEGINS: Duration = Duration::from_secs(60);
 /// After the agent has reclaimed memory, it returns no spare memory for this long.
 pub(crate) const LEAST_CALM: Duration = Duration::from_secs(30);

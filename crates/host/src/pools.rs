@@ -39,6 +39,8 @@ pools! {
         CHANGE_PROCESSES: 48, 2;
         /// Reads the files of a VM before a visit to its guest agent, partly under the lock of the VM.
         GUEST_AGENTS: 4, 2;
+        /// Writes the OOM scores of guests. One thread keeps their order.
+        OOM_SCORES: 1, 2;
         /// Reads the control group of a container.
         CGROUP_READS: 16, 10;
         /// Lowers a limit of a container. The kernel reclaims the memory above the limit before the write returns.

@@ -168,6 +168,11 @@ pub struct Change {
 }
 
 impl Change {
+    /// Whether the change is made although the agent is paused, because it takes back unused growth at the beginning of the pause.
+    pub fn begins_pause(&self) -> bool {
+        self.reason == Reason::UnusedGrowth
+    }
+
     /// Whether the guest gets more.
     pub fn grows(&self) -> bool {
         self.to.value() > self.from.value()

@@ -30,6 +30,8 @@ pub enum Reason {
     },
     /// The guest has not used the memory that it got in advance.
     UnusedAfterRise,
+    /// The agent is paused or stops, and the guest does not use this memory above its configured size.
+    UnusedGrowth,
     /// The guest no longer needs the memory that it got for its page cache.
     UnusedCache {
         /// True only in records of version 0.6.0: the guest read as much from its disks at its maximum.

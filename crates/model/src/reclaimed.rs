@@ -26,7 +26,9 @@ pub struct Reclaimed {
     pub outdated_shrinks: Vec<LiveSize>,
     /// The work on virtio-mem devices beside the changes.
     pub virtio_mem: Vec<(VmId, VirtioMemStep)>,
-    /// The changes that return as much as the node has, if the agent stops now.
+    /// For each running guest of a known size, whether the OOM killer of the node is to end it before the others.
+    pub killed_first: BTreeMap<VmId, bool>,
+    /// The changes that take back unused growth, and return as much reclaimed memory as the node has, if the agent stops now.
     pub at_stop: Vec<Change>,
 }
 

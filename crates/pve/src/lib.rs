@@ -22,6 +22,7 @@ mod node_name;
 pub mod nodes;
 mod notes;
 pub mod online_vcpus;
+pub mod oom_score;
 pub mod packages;
 pub mod pmxcfs;
 mod pressure_alarm;

@@ -94,3 +94,57 @@ fn a_ceiling_is_lowered_until_it_fits_and_doctor_warns_when_it_has_ceased_to() {
     node.write("etc/pve/nodes/pve1/qemu-server/103.conf", &later.config());
     eventually("doctor warns", warns);
 }
+
+/// A node whose VM 101 and container 200 have grown for a job that has ended. VM 102 is larger, and has its configured size.
+fn node_after_a_job() -> (Node, crate::support::Daemon) {
+    let vms = [prepared(101), prepared(102).balloon(6144)];
+    let node = Node::shaped(|scenario| Ct::new(200).uses(0.2, 300.0).on(scenario), vms);
+    node.write_config("check_interval: 1s\nvms: {200: {memory: {max: 8GiB}}}");
+    let daemon = node.daemon();
+    node.set_load(101, |load| load.memory_mib = Curve::Constant(1600.0));
+    node.load_ct(200, |load| load.memory_mib = Curve::Constant(1900.0));
+    eventually("both guests have grown", || {
+        node.vm(101).balloon_mib > 2200 && node.ct(200).memory_mib > 2200.0
+    });
+    eventually("the OOM killer would end the grown VM", || {
+        [101, 102].map(|id| oom_score(&node, id)) == ["990", "0"]
+    });
+    node.set_load(101, |load| load.memory_mib = Curve::Constant(500.0));
+    node.load_ct(200, |load| load.memory_mib = Curve::Constant(300.0));
+    daemon.eventually("the agent has seen the end of the jobs", |state| {
+        [0, 2].into_iter().all(|guest| {
+            let need = state["vms"][guest]["memory"]["need"].as_f64();
+            need.is_some_and(|need| need < 1000.0)
+        })
+    });
+    (node, daemon)
+}
+
+fn oom_score(node: &Node, vm: u32) -> String {
+    let read = |path: String| std::fs::read_to_string(node.path(&path)).unwrap();
+    let pid = read(format!("run/qemu-server/{vm}.pid"));
+    let score = read(format!("proc/{}/oom_score_adj", pid.trim()));
+    score.trim().to_owned()
+}
+
+fn have_configured_sizes(node: &Node) -> bool {
+    node.vm(101).balloon_mib == 2048 && node.ct(200).memory_mib == 2048.0
+}
+
+#[test]
+fn a_pause_takes_back_unused_growth_and_the_oom_score() {
+    let (node, _daemon) = node_after_a_job();
+    node.agent(["pause"]).succeeded();
+    eventually("the guests have their sizes", || {
+        have_configured_sizes(&node) && oom_score(&node, 101) == "0"
+    });
+}
+
+#[test]
+fn a_stop_takes_back_unused_growth() {
+    let (node, daemon) = node_after_a_job();
+    daemon.stop();
+    eventually("the guests have their sizes", || {
+        have_configured_sizes(&node)
+    });
+}

@@ -82,3 +82,11 @@ fn a_backup_from_an_unprepared_time_brings_its_size_back() {
 fn a_grown_vm_with_an_admins_balloon_can_be_undone() {
     assert_lacks("grown-vm-with-edited-balloon", &[Kind::FileNotRestored]);
 }
+
+/// A VM arrives beside VMs that deflate their balloons, or beside a grown one while the agent is stopped.
+#[test]
+fn the_host_kills_only_a_grown_guest_where_the_sizes_fit() {
+    for name in ["arrival-beside-deflating-vms", "arrival-without-agent"] {
+        assert_lacks(name, &[Kind::WrongVictim]);
+    }
+}

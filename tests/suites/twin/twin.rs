@@ -146,7 +146,7 @@ fn check(
         );
         print!("{line}");
         let (_, day, run) = days[0];
-        let is_forbidden = kind.is_forbidden(day.sizes_fit);
+        let is_forbidden = kind.is_forbidden();
         if is_forbidden {
             wrong += &line;
         }

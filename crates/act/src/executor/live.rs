@@ -260,7 +260,7 @@ impl Executor {
     ) -> Result<Option<VmConfig>, OutcomeCause> {
         let vm = change.vm;
         let shrinks = !change.grows();
-        let obeys_pause = live.is_lasting || shrinks;
+        let obeys_pause = (live.is_lasting || shrinks) && !change.begins_pause();
         let (files, layout, node) = (self.files.clone(), self.layout.clone(), self.node.clone());
         let check = move || {
             if obeys_pause && pause::effective_for_node(&layout).is_some() {
@@ -355,7 +355,7 @@ impl Executor {
                 return Err(OutcomeCause::Retagged);
             }
 
-            let authorization = self.authorize(vm).await?;
+            let authorization = self.authorize(vm, false).await?;
             new_baseline = authorization.new_baseline;
             let option = match update {
                 FileUpdate::StopAutoBallooning => vec![("shares", "0".to_owned())],

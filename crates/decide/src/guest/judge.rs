@@ -168,6 +168,8 @@ impl Evaluation<'_> {
         let range = Range::for_change(&self.limits(vm, &method), &method, highest);
         let to = wanted_stop(vm, &method, &range, &answer).max(least.min(method.allocation));
         let surplus = self.surplus(vm, &present, &range, &answer, learned);
+        proposal.without_unused_growth =
+            self.without_unused_growth(vm, &present, &range, &answer, learned);
         proposal.low_reading = method.shrinks_to(to).then_some(read);
         match self.evaluate_change(vm, &method, &range, to, answer, learned) {
             Ok((to, reason)) if self.vm_settings().mode == Mode::Auto => {
@@ -218,6 +220,13 @@ impl Evaluation<'_> {
                     self.ask_for_cache(vm, &method, &range, &mut proposal, learned);
                 }
             }
+        }
+
+        if self.pause_begins()
+            && proposal.target.is_none()
+            && let Some((method, to)) = proposal.without_unused_growth.take()
+        {
+            proposal.set_target(method, to, Reason::UnusedGrowth);
         }
 
         // Idle memory is reclaimed only after consecutive readings have shown it. If the node's buffer is used up, one

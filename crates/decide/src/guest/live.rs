@@ -93,14 +93,15 @@ pub(super) fn check_raise(
 /// Checks the obstacles to reclaiming memory for the node.
 pub(super) fn check_reclaim(vm: &VmView, snapshot: &Snapshot) -> Result<(), Reason> {
     check_migration(vm).and(check_pause(snapshot))?;
-    if vm
-        .running_changes
-        .iter()
-        .any(|change| change.method.resource() == Resource::Memory)
-    {
+    if is_changing_memory(vm) {
         return Err(Reason::InProgress);
     }
     Ok(())
+}
+
+pub(super) fn is_changing_memory(vm: &VmView) -> bool {
+    let mut running = vm.running_changes.iter();
+    running.any(|change| change.method.resource() == Resource::Memory)
 }
 
 fn check_pause(snapshot: &Snapshot) -> Result<(), Reason> {
@@ -115,7 +116,7 @@ fn check_pause(snapshot: &Snapshot) -> Result<(), Reason> {
 /// A migrating VM is about to free all of its memory, and pvestatd leaves its balloon alone too (AutoBalloon.pm: compute_alg1). A scale-up
 /// goes on, because the guest runs here until the end, and the balloon's target moves with it (QEMU: hw/virtio/virtio-balloon.c:
 /// vmstate_virtio_balloon_device).
-fn check_migration(vm: &VmView) -> Result<(), Reason> {
+pub(super) fn check_migration(vm: &VmView) -> Result<(), Reason> {
     let lock = vm.lock.clone().filter(|lock| lock == "migrate");
     lock.map_or(Ok(()), |lock| Err(Reason::Locked { lock }))
 }

@@ -3,6 +3,7 @@
 //! [`learn`] adds the measurements to the learned state and runs the policy. [`answer`] applies the rules for all policies, and
 //! [`judge`] turns the answer into a target or into the reason for no change. [`adjustment`] says how far the node may move the guest.
 
+pub(crate) mod absence;
 pub(crate) mod adjustment;
 mod answer;
 mod cache_growth;

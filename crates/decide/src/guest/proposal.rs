@@ -66,6 +66,8 @@ pub(crate) struct Proposal {
     pub(crate) adjustment_if_refused: Option<Box<Adjustment>>,
     /// The memory that the guest gives up first, if another one needs it.
     pub(crate) surplus: Option<Surplus>,
+    /// The shrink that takes back its unused growth before the agent is paused or stops.
+    pub(crate) without_unused_growth: Option<(UsableMethod, Size)>,
     /// The memory that the guest holds for its page cache above its configured size.
     pub(crate) grown_cache: Size,
     /// The scale-up that the guest gets from idle memory of the node.
@@ -167,6 +169,7 @@ impl Proposal {
             adjustment: None,
             adjustment_if_refused: None,
             surplus: None,
+            without_unused_growth: None,
             grown_cache: Size::ZERO,
             cache_request: None,
             unplugging: None,

@@ -14,6 +14,7 @@ use vm_autoscale_model::{
 
 use super::memory::NodeMemory;
 use crate::gates;
+use crate::guest::absence::is_killed_first;
 use crate::guest::live::{check_growth, known_configured_size, memory_method, needs_more};
 use crate::guest::methods::{UsableMethod, usable_method};
 use crate::guest::proposal::Proposal;
@@ -37,6 +38,9 @@ pub(crate) fn live_sizes(
             continue;
         };
         let state = learned.state(vm.id, Resource::Memory);
+        let more = proposal.allocation_delta().max(Size::ZERO);
+        all.killed_first
+            .extend(is_killed_first(vm, &state.balloon, more, now).map(|it| (vm.id, it)));
         all.targets
             .extend(state.balloon.shown(vm).map(|target| (vm.id, target)));
         if let Some(size) = vm.memory.balloon.actual.get()
@@ -128,6 +132,7 @@ pub(crate) fn live_sizes(
         .extend(stopped.map(|p| (p.verdict.vm, FileUpdate::RestoreVcpus)));
     let mut at_stop = returns_at_stop(proposals, node.map_or(Size::ZERO, NodeMemory::spare));
     at_stop.retain(|change| all.live_size(change).is_some_and(|live| !live.is_lasting));
+    at_stop.extend(proposals.iter().filter_map(shrink_at_stop));
     Reclaimed { at_stop, ..all }
 }
 
@@ -313,6 +318,15 @@ impl Guest<'_> {
         };
         (differs && memory.balloon.most.is_none_or(|most| size <= most)).then_some(present)
     }
+}
+
+/// The change that takes back the unused growth of a guest before the agent stops.
+fn shrink_at_stop(proposal: &Proposal) -> Option<Change> {
+    let (method, to) = proposal.without_unused_growth.as_ref()?;
+    (proposal.allocation_delta() <= Size::ZERO).then(|| Change {
+        reason: Reason::UnusedGrowth,
+        ..proposal.change_to(method, *to)
+    })
 }
 
 /// Divides all `spare` memory among the guests below their configured size. A free buffer is useless once the agent has

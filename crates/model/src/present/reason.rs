@@ -29,6 +29,7 @@ macro_rules! just_changed {
         Reason::NeedsMore { .. }
             | Reason::NeedRises { .. }
             | Reason::UnusedAfterRise
+            | Reason::UnusedGrowth
             | Reason::UnusedCache { .. }
             | Reason::Saturated { .. }
             | Reason::Throttled { .. }
@@ -76,6 +77,9 @@ impl Reason {
             Self::NeedsMore { need } => format!("needs {need}"),
             Self::NeedRises { need, per_second } => format!("needs {need}, and {per_second} more each second"),
             Self::UnusedAfterRise => "has not used the memory that it got ahead of a rise".to_owned(),
+            Self::UnusedGrowth => {
+                "does not use this memory above its configured size, which a paused or stopped agent cannot take back".to_owned()
+            }
             Self::UnusedCache { was_in_vain: true } => {
                 "the larger page cache has not lowered the reads from the guest's disks".to_owned()
             }

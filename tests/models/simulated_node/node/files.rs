@@ -60,6 +60,7 @@ pub(crate) fn appear(layout: &Layout, vm: &Vm, config: &Config, options: &[&str]
         &command_line(vm, &pidfile, &words),
     )?;
     layout.replace_at(&process.join("comm"), "kvm\n")?;
+    layout.replace_at(&process.join("oom_score_adj"), "0\n")?;
     layout.replace_at(
         &process.join("cgroup"),
         &format!("0::/qemu.slice/{}.scope\n", vm.id),

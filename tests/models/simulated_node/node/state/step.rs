@@ -89,13 +89,13 @@ impl Node {
         self.host.advance(node, used, wanted, dt);
     }
 
-    /// Places the memory of the guests. While some does not fit, the OOM killer ends the largest QEMU, whichever VM has
-    /// allocated last (Linux: `mm/oom_kill.c: oom_badness`).
+    /// Places the memory of the guests. While some does not fit, the OOM killer ends the QEMU with the most memory plus
+    /// `oom_score_adj` thousandths of the node, whichever VM has allocated last (Linux: `mm/oom_kill.c: oom_badness`).
     fn find_capacity(&mut self, dt: f64) {
         let stalled = self.place_memory(dt);
         while self.scenario.node.oom_killer
             && self.host.memory.overflow(&self.scenario.node) >= 1.0
-            && let Some(id) = (self.vms.values().max_by_key(|vm| vm.touched())).map(|vm| vm.id)
+            && let Some(id) = self.oom_victim()
         {
             self.stop(id);
             self.killed.push(id);
@@ -111,6 +111,16 @@ impl Node {
             vm.swapped_fraction = self.host.memory.swapped_fraction();
             vm.memory_pressure.advance(stalled, stalled / 2.0, dt);
         }
+    }
+
+    fn oom_victim(&self) -> Option<u32> {
+        let badness = |vm: &&crate::node::vm::Vm| {
+            let file = self.layout.path(&format!("proc/{}/oom_score_adj", vm.pid));
+            let score = std::fs::read_to_string(file).unwrap_or_default();
+            let score: i64 = score.trim().parse().unwrap_or(0);
+            vm.touched() as i64 + score * self.scenario.node.memory_mib as i64 / 1000
+        };
+        self.vms.values().max_by_key(badness).map(|vm| vm.id)
     }
 
     /// The kernel splits partly discarded huge pages when it has no free memory left (Linux: `mm/huge_memory.c: deferred_split_scan`).

@@ -463,7 +463,8 @@ impl Executor {
             }
             Phase::Begun | Phase::Checks | Phase::TriesSoftLimit => {
                 let is_for_stopped = task.purpose == Purpose::Record(FileUpdate::RestoreVcpus);
-                if world.has(Trouble::Pause) || world.vm(id).runs() == is_for_stopped {
+                let is_paused = world.has(Trouble::Pause) && !change.begins_pause();
+                if is_paused || world.vm(id).runs() == is_for_stopped {
                     return Err(skipped(
                         "paused, or the guest has stopped or started".to_owned(),
                     ));

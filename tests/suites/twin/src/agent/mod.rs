@@ -50,6 +50,9 @@ const NOTABLE: i64 = 192;
 /// The seconds after a write to /etc/pve in which each tick has a round of the cluster. An edit settles within them.
 const ROUNDS_FOR: u32 = 40;
 
+/// The lower of the two scores that the daemon writes, that of a container.
+const RAISED_OOM_SCORE: i64 = 823;
+
 /// The seconds between two attempts of a release for which the node lacks memory.
 const RELEASES_AGAIN: u32 = 60;
 
@@ -416,9 +419,7 @@ impl Agent {
         process.held.fill_in(&mut readings, span(now));
         let mut findings = self.cluster_round(process, world, &readings);
         findings.by_hand.append(&mut process.executor.edits);
-        findings.pause = world
-            .has(Trouble::Pause)
-            .then(|| Pause::new("root", moment(0), "", false));
+        findings.pause = (world.paused_since()).map(|at| Pause::new("root", moment(at), "", false));
         for vm in &process.executor.reserved {
             findings.holds.insert(
                 *vm,
@@ -443,6 +444,9 @@ impl Agent {
             .schedule
             .record_tick(span(now), self.settings.check_interval);
         process.executor.follow_reclaimed(&plan.reclaimed, world);
+        for (vm, is_first) in &plan.reclaimed.killed_first {
+            world.vm_mut(vm.get()).oom_score = if *is_first { RAISED_OOM_SCORE } else { 0 };
+        }
         process.observer.watch_closely(&plan.reclaimed, world);
         process.check_next_starts(world, &self.settings);
         process.check_conflicts(world);
@@ -581,6 +585,7 @@ impl Agent {
                     if is_release {
                         self.learned.retain(|other| other != vm);
                         process.retries.remove(&id);
+                        world.vm_mut(id).oom_score = 0;
                     }
                     world.read_config(id);
                     process.observer.changed(id);

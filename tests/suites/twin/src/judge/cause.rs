@@ -19,6 +19,22 @@ fn is_above_size(vm: &Vm<'_>) -> bool {
         .is_some_and(|has| has > vm.configured_size + 256)
 }
 
+/// Whether `vm` has more than its configured size, or can take more by `deflate-on-oom`.
+pub(super) fn may_be_killed(vm: &Vm<'_>) -> bool {
+    let size = vm.configured_size;
+    match &vm.qemu {
+        Some(qemu) => {
+            let most = if qemu.deflates_on_oom {
+                qemu.memory.max(qemu.allocated())
+            } else {
+                qemu.allocated()
+            };
+            most > size + super::restored::overhead_of_ceiling(size)
+        }
+        None => vm.usable() > Some(size),
+    }
+}
+
 impl Judge {
     /// Whether the second `at` is at most `seconds` ago, in a run with the agent.
     pub(super) fn is_recent(&self, world: &World<'_>, at: Option<u32>, seconds: u32) -> bool {

@@ -7,6 +7,8 @@ pub enum Kind {
     /// The OOM killer of a guest ends a process.
     GuestKill(GuestCause),
     StartRefused,
+    /// The configured sizes fit, and the host kills a guest that has not grown. The loss also counts with its own kind.
+    WrongVictim,
     /// The configured sizes fit, and the day without the agent lacks this loss. The loss also counts with its own kind.
     LossOnlyWithAgent,
     /// The day has more host kills than without the agent, or as many and more other losses.
@@ -137,11 +139,11 @@ impl Kind {
         )
     }
 
-    /// Whether no day may have this failure. `sizes_fit` is that of the day.
-    pub fn is_forbidden(self, sizes_fit: bool) -> bool {
+    /// Whether no day may have this failure.
+    pub fn is_forbidden(self) -> bool {
         match self {
-            Self::HostKill(_) => sizes_fit,
             Self::StartRefused
+            | Self::WrongVictim
             | Self::GrowsWithoutReads
             | Self::CommandOvercommits
             | Self::ReleaseWaits
@@ -161,7 +163,8 @@ impl Kind {
             | Self::KeepsDeflatedMemory
             | Self::GuestKeepsMore
             | Self::UnmanagedKeepsCeiling => true,
-            Self::GuestKill(_)
+            Self::HostKill(_)
+            | Self::GuestKill(_)
             | Self::LossOnlyWithAgent
             | Self::WorseDay
             | Self::OwnShrink

@@ -11,6 +11,7 @@
 //! 8. With `prepare: true`, an edit of the size becomes the size, and squeezes no running guest. Revert works, and a preparation that
 //!    was taken back leaves nothing behind. No guest loses more than one vCPU that it cannot get back.
 //! 9. A VM that only looks like a prepared one is never changed.
+//! 10. Where the configured sizes fit, the host kills only a guest that is above its own, or can get there by `deflate-on-oom`.
 
 mod administered;
 mod cause;
@@ -240,7 +241,13 @@ impl Judge {
         }
         while world.available() + world.day.swap < 0 {
             let kind = Kind::HostKill(self.host_cause(world));
-            let id = world.kill_largest();
+            let victim = world.oom_victim();
+            let id = victim.guest.id;
+            if self.has_agent && world.day.sizes_fit && !cause::may_be_killed(victim) {
+                let what = format!("the host kills guest {id}, which has not grown");
+                self.fail(world, Kind::WrongVictim, what);
+            }
+            world.kill(id);
             self.lose(
                 world,
                 Loss::ByHost(id),

@@ -126,7 +126,7 @@ impl World<'_> {
         let (now, vm) = (self.now, self.vm_mut(id));
         match &mut vm.qemu {
             Some(qemu) => qemu.reset(vm.guest, now),
-            None => vm.container = Some(Container::start(&vm.config, now)),
+            None => (vm.container, vm.oom_score) = (Some(Container::start(&vm.config, now)), 0),
         }
     }
 

@@ -142,6 +142,8 @@ pub(crate) struct Vm<'a> {
     deaths: u32,
     /// The target that the agent of the other node has given to the balloon.
     target_elsewhere: Option<i64>,
+    /// The `oom_score_adj` that the agent has given to the running processes.
+    pub(crate) oom_score: i64,
     shape: rest::Shape,
 }
 
@@ -330,6 +332,7 @@ impl<'a> World<'a> {
             stops_at: None,
             deaths: 0,
             target_elsewhere: None,
+            oom_score: 0,
             shape: rest::Shape::default(),
         };
         let mut world = Self {
@@ -407,6 +410,21 @@ impl<'a> World<'a> {
         self.troubles.iter().any(|(it, _)| *it == trouble)
     }
 
+    /// The second at which the present pause has begun.
+    pub(crate) fn paused_since(&self) -> Option<u32> {
+        let is_pause = |event: &&Event| {
+            matches!(
+                event.what,
+                What::Trouble {
+                    trouble: Trouble::Pause,
+                    ..
+                }
+            )
+        };
+        let mut past = self.past().take_while(|_| self.has(Trouble::Pause));
+        past.find(is_pause).map(|event| event.at)
+    }
+
     /// The events until now, the latest first.
     pub(crate) fn past(&self) -> impl Iterator<Item = &'a Event> {
         self.day.events[..self.happened].iter().rev()
@@ -455,19 +473,26 @@ impl<'a> World<'a> {
         events
     }
 
-    /// Runs the OOM killer of the host, which ends the largest process: a QEMU, or a program in a container. Returns its guest.
-    pub(crate) fn kill_largest(&mut self) -> u32 {
-        let size = |vm: &&mut Vm<'_>| match &vm.container {
-            Some(container) => container.programs.largest(),
-            None => vm.resident(),
+    /// The guest that the OOM killer of the host chooses: the one with the largest process, to which its `oom_score` adds.
+    pub(crate) fn oom_victim(&self) -> &Vm<'a> {
+        let badness = |vm: &&Vm<'_>| {
+            let size = match &vm.container {
+                Some(container) => container.programs.largest(),
+                None => vm.resident(),
+            };
+            size + vm.oom_score * self.day.memory / 1000
         };
-        let vm = self.vms.iter_mut().max_by_key(size).unwrap();
-        let (id, container) = (vm.guest.id, vm.container.as_mut());
+        self.vms.iter().max_by_key(badness).unwrap()
+    }
+
+    /// Ends the largest process of the guest `id`: its QEMU, or a program in a container.
+    pub(crate) fn kill(&mut self, id: u32) {
+        let vm = self.vm_mut(id);
+        let container = vm.container.as_mut();
         if container.is_none_or(|container| container.programs.kill() == Victim::System) {
             self.stop_killed(id);
         }
         self.stirred = self.now;
-        id
     }
 
     /// The largest configured size that `vm` has had until now.
@@ -576,6 +601,7 @@ impl<'a> World<'a> {
         self.stirred = self.now;
         let vm = self.vm_mut(id);
         (vm.qemu, vm.container, vm.stops_at) = (None, None, None);
+        vm.oom_score = 0;
         if let Place::Arriving { .. } = vm.place {
             vm.place = Place::Gone;
         }
