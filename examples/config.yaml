@@ -270,7 +270,8 @@ host:
   # The maximum CPU usage of all processes of the node. An efficiency core of a hybrid CPU counts for a fraction of a
   # performance core.
   max_cpu: 90%
-  # The maximum memory usage of all processes of the node.
+  # The maximum memory usage of all processes of the node. With memory_overcommit: auto, it limits a guest that needs
+  # more than its configured size only if you set it.
   max_memory: 90%
   # The maximum ratio of the vCPUs of all running VMs to the CPUs of the node, such as 4 or 1.5, or unlimited. A VM with
   # a cpulimit counts with that limit, and containers do not count. max_cpu limits the usage instead.
@@ -278,10 +279,12 @@ host:
   # The memory that stays available on the node. The agent reclaims unused memory before the node reaches this reserve.
   # Unless you set it, a node below 32 GiB keeps only a sixteenth of its memory.
   reserve_memory: 2GiB
-  # The maximum ratio of the allocated memory of all VMs to the memory within max_memory and reserve_memory, such as
+  # auto: a guest that needs more than its configured size gets free memory, and then the idle memory of managed Linux VMs
+  # of the same or a lower priority.
+  # Or the maximum ratio of the allocated memory of all VMs to the memory within max_memory and reserve_memory, such as
   # 1 or 1.5, or unlimited. Allocated memory counts also if the VM does not use it yet. Above 1, the node can run out of memory when
   # all VMs use their allocation: then you need swap, or similar VMs that share memory (KSM).
-  memory_overcommit: 1
+  memory_overcommit: auto
   # The VMs that grow only to a size that at least one other online node could run within its limits: ha (VMs that high
   # availability restarts on another node), all, or off. A VM can always grow to its configured size.
   failover_fit: ha

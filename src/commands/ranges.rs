@@ -75,6 +75,7 @@ struct Facts {
     obstacles: [Option<Discriminant<CapabilityCause>>; 3],
     leaves_vcpus_offline: bool,
     is_ceiling_too_high: bool,
+    is_range_short: bool,
     last_boot: Option<LastBoot>,
     failed_plug: Option<FailedPlug>,
 }
@@ -236,6 +237,7 @@ fn facts(
         leaves_vcpus_offline: daemon.state()?.leaves_vcpus_offline(vm.id),
         last_boot: account.map(|account| account.last_boot(vm.id)),
         failed_plug: account.and_then(|account| account.failed_plugs.get(&vm.id).copied()),
+        is_range_short: account.is_some_and(|account| account.short_ranges.contains_key(&vm.id)),
         is_ceiling_too_high: account.is_some_and(|account| {
             account.is_ceiling_too_high(
                 vm.id,
@@ -325,14 +327,21 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
         if is_passing {
             continue;
         }
-        let is_news = match guest.logged.insert(range.resource, range.text.clone()) {
-            Some(logged) => logged != range.text,
+        // The memory that the node can spare follows the needs of all guests, so another amount is no news.
+        let line = match range.gap {
+            Some(Gap::NodeLacksMemory { .. }) => format!("short of {}", range.max),
+            _ => range.text.clone(),
+        };
+        let is_news = match guest.logged.insert(range.resource, line.clone()) {
+            Some(logged) => logged != line,
             None => !guest.is_from_start || range.needs_attention || range.max > range.size,
         };
         news.extend(is_news.then_some(range));
     }
     log(kind, vm, &news);
-    let has_gap = ranges.iter().any(|range| range.most < range.max);
+    let has_gap = ranges.iter().any(|range| {
+        range.most < range.max || matches!(range.gap, Some(Gap::NodeLacksMemory { .. }))
+    });
     guest.again = guest.again.filter(|_| has_gap || waits);
     guest.ranges = ranges.into();
     // An edit can be squeezing the guest.

@@ -262,7 +262,17 @@ pub(super) static NODE: LazyLock<Vec<Key<Settings>>> = LazyLock::new(|| {
         Node::any("record_in_notes", field!(record_in_notes)),
         Node::with_range("host.max_cpu", PERCENTAGE, field!(host.max_cpu)),
         Node::any("host.cpu_overcommit", field!(host.cpu_overcommit)),
-        Node::with_range("host.max_memory", PERCENTAGE, field!(host.max_memory)),
+        Node::with_range(
+            "host.max_memory",
+            PERCENTAGE,
+            (
+                |settings| &settings.host.max_memory,
+                |settings, most| {
+                    settings.host.max_memory = most;
+                    settings.host.is_max_memory_written = true;
+                },
+            ),
+        ),
         Node::with_range(
             "host.reserve_memory",
             RESERVE,

@@ -7,6 +7,7 @@ use crate::guest::proposal;
 use crate::learned::Learned;
 use crate::node::full_node::{full_node, memory_capacity};
 use crate::node::gaps::gaps;
+use crate::node::growth::short_ranges;
 use crate::node::live_sizes::live_sizes;
 use crate::node::memory::NodeMemory;
 use crate::node::{cpu_capacity, memory_rule};
@@ -40,6 +41,7 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
     let gaps = gaps(&of_memory, memory.as_mut().ok(), snapshot);
     let known = memory.as_ref().ok();
     let capacity = known.map(|memory| memory_capacity(&of_memory, memory, snapshot));
+    let short_ranges = known.map(|memory| short_ranges(&of_memory, memory, snapshot));
     let full = known.and_then(|memory| full_node(&of_memory, memory, snapshot, &settings.host));
 
     for proposal in &mut proposals {
@@ -65,7 +67,7 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
         by_hand,
         memory_committed: known.map_or(Mib::ZERO, |memory| memory.untouched.to_mib()),
         capacity,
-        account: memory.and_then(NodeMemory::into_account),
+        account: memory.and_then(|memory| memory.into_account(short_ranges.unwrap_or_default())),
         full,
         questions: (proposals.iter_mut())
             .filter_map(|p| p.question.take())

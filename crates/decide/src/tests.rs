@@ -12,6 +12,7 @@ mod defaults;
 mod dimms;
 mod failover_fit;
 mod gives_up;
+mod growth;
 mod hints;
 mod holds;
 mod kills;
@@ -37,14 +38,17 @@ mod when_needed;
 
 use std::time::Duration;
 use vm_autoscale_model::{
-    Amount, ByHand, Capability, Change, ChangeResult, Cores, CpuMethod, CpuUsage, Method, Mib,
-    Mode, Outcome, Pause, Plan, Power, Ratio, Reading, Reason, Resource, RunningChange, Settings,
-    SizeOption, SizeValue, Snapshot, Source, Unselected, VmSettings, VmView,
+    Amount, ByHand, Capability, Change, ChangeResult, Cores, CpuMethod, CpuUsage, MemoryOvercommit,
+    Method, Mib, Mode, Outcome, Pause, Plan, Power, Ratio, Reading, Reason, Resource,
+    RunningChange, Settings, SizeOption, SizeValue, Snapshot, Source, Unselected, VmSettings,
+    VmView,
 };
 
 use super::*;
 use vm_autoscale_fixture::{NOW, can, cpu_usage, later, memory_need, node, vm, with_methods};
 
+/// `host.memory_overcommit: 1`, with which growth gets only memory that is committed to nobody.
+const RATIO_OF_ONE: MemoryOvercommit = MemoryOvercommit::UpTo(Some(Ratio::hundredths(100)));
 const TICK: Duration = Duration::from_secs(5);
 
 /// A sequence of ticks in which every change is applied at once.

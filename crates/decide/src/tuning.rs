@@ -97,6 +97,11 @@ pub(crate) const BUFFER: f64 = 0.04;
 pub(crate) const BUFFER_RANGE: (Mib, Mib) = (Mib(256), Mib::gib(16));
 /// The fraction of the buffer that may be missing without a change, and below which the buffer counts as gone.
 pub(crate) const SLACK: f64 = 0.25;
+/// The configured sizes of the VMs plus their growth may be this multiple of the node's memory for them. The agent takes that much back
+/// in time on the days of docs/dev/measurements.md.
+pub(crate) const MOST_WITH_GROWTH: f64 = 1.2;
+/// The fraction of its configured size that a VM keeps, whatever a grown guest needs.
+pub(crate) const KEPT_FROM_GROWTH: f64 = 0.5;
 /// With this fraction of the node available, swapping and stalls come from a container at its own limit.
 pub(crate) const CLEARLY_AVAILABLE: f64 = 0.2;
 /// The memory that one balloon frees in the 20 seconds in which a starting VM fills 8 GiB.

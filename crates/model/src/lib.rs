@@ -141,8 +141,8 @@ pub use schedule::{CurrentSettings, Days, Overrides, TimeOfDay, Window, Zone};
 pub use select::{Candidate, Membership, Select, Selector, TrustTags, VmPattern};
 pub use settings::{
     Budgets, Caps, Cooldown, CpuMethod, CpuSettings, Damping, FailoverFit, GuestAgentUse,
-    HostLimits, MOST_CHANGES, MemoryMethod, MemorySettings, MetricsSettings, Mode, PolicyKind,
-    Rate, ResourceSettings, Selection, Settings, Shrink, VmEntry, VmSettings,
+    HostLimits, MOST_CHANGES, MemoryMethod, MemoryOvercommit, MemorySettings, MetricsSettings,
+    Mode, PolicyKind, Rate, ResourceSettings, Selection, Settings, Shrink, VmEntry, VmSettings,
 };
 pub use size::Size;
 pub use sizing::{is_worth_a_cut, least_after_one_cut, sufficient_size};

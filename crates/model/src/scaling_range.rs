@@ -63,6 +63,13 @@ pub enum Gap {
     MaxBelowSize,
     /// The VM can take more memory at a boot, or by `deflate-on-oom`, than the node has left.
     CeilingTooHigh,
+    /// The node has too little free and idle memory for the maximum.
+    NodeLacksMemory {
+        /// The largest size that the node can back.
+        most: f64,
+        /// Whether the node runs VMs from which the agent may not reclaim, because they have not opted in.
+        has_unmanaged_vms: bool,
+    },
     /// The mode is not `auto`.
     NotAutomatic,
     /// The method is `off`.

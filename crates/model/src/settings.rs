@@ -324,15 +324,49 @@ pub struct HostLimits {
     pub cpu_overcommit: Option<Ratio>,
     /// The largest memory usage of the node.
     pub max_memory: Percent,
+    /// Whether the admin has written `max_memory`. Only then does it limit [`MemoryOvercommit::Auto`].
+    #[serde(skip)]
+    pub is_max_memory_written: bool,
     /// The value of the key. Use [`Self::reserve`].
     pub reserve_memory: Mib,
     /// Whether the admin has written `reserve_memory`.
     #[serde(skip)]
     pub is_reserve_written: bool,
-    /// The largest amount of committed memory, as a multiple of the usable memory; `None` means no limit.
-    pub memory_overcommit: Option<Ratio>,
+    /// The limit of the committed memory.
+    pub memory_overcommit: MemoryOvercommit,
     /// The VMs that grow only as far as another node could run them.
     pub failover_fit: FailoverFit,
+}
+
+/// How much memory may be committed for growth above the configured sizes.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
+pub enum MemoryOvercommit {
+    /// A guest in need gets memory that other VMs do not use. Any other growth has the ratio 1.
+    #[serde(rename = "auto")]
+    Auto,
+    /// A multiple of the usable memory; `None` means no limit. No VM is reduced for a guest of the same priority.
+    #[serde(untagged)]
+    UpTo(Option<Ratio>),
+}
+
+impl MemoryOvercommit {
+    /// The ratio for growth that reclaims nothing.
+    pub fn ratio(self) -> Option<Ratio> {
+        match self {
+            Self::Auto => Some(Ratio::hundredths(100)),
+            Self::UpTo(ratio) => ratio,
+        }
+    }
+}
+
+impl std::fmt::Display for MemoryOvercommit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Auto => f.write_str("auto"),
+            Self::UpTo(None) => f.write_str("unlimited"),
+            Self::UpTo(Some(ratio)) => ratio.fmt(f),
+        }
+    }
 }
 
 impl HostLimits {

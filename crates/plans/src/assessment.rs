@@ -143,6 +143,7 @@ impl Assessment {
             shrinks_always: Resource::ALL.into_iter().filter(shrinks_always).collect(),
             automatic: gaps,
             has_failed_plug: failed_plug.is_some(),
+            short_range: short_range(inputs, own, &adviser.next)?,
             is_ceiling_too_high: ceiling::is_too_high(inputs, &adviser.next)?,
         };
         Ok(Self {
@@ -160,6 +161,26 @@ impl Assessment {
             Automatic::Prepare(_) => Due::Preparation,
         })
     }
+}
+
+/// The gap of a guest with the settings `own` and the options `next`, if the node cannot back its maximum.
+fn short_range<F>(
+    inputs: &Inputs<'_, F>,
+    own: &VmSettings,
+    next: &ConfiguredOptions,
+) -> Result<Option<Gap>, Refusal> {
+    let max = Limits::widest(own, next).memory_max;
+    if max <= next.most_memory() {
+        return Ok(None);
+    }
+    let account = inputs.memory()?.as_ref().ok();
+    Ok(account.and_then(|account| {
+        let most = next.unprepared().most_memory() + *account.short_ranges.get(&inputs.guest.vm)?;
+        (most < max).then_some(Gap::NodeLacksMemory {
+            most: most.as_f64(),
+            has_unmanaged_vms: account.has_unmanaged_vms,
+        })
+    }))
 }
 
 /// The reason why the running guest does not use its virtio-mem device, as far as the agent has seen.

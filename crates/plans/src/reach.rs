@@ -29,6 +29,8 @@ pub(super) struct Guest<'a> {
     pub(super) automatic: Vec<(Resource, Gap)>,
     /// See [`crate::ceiling::is_too_high`].
     pub(super) is_ceiling_too_high: bool,
+    /// The gap of a memory range that only the node cannot back.
+    pub(super) short_range: Option<Gap>,
     /// Whether the running guest does not use the memory of its virtio-mem device.
     pub(super) has_failed_plug: bool,
 }
@@ -243,6 +245,7 @@ impl Guest<'_> {
             Some(Gap::NotPrepared { .. } | Gap::PreparationDue | Gap::UnusedVirtioMem { .. }) => {
                 lacks
             }
+            Some(Gap::NodeLacksMemory { .. }) => self.has_own_limits,
             Some(Gap::FixedCores) => lacks && self.has_own_limits,
             // A percentage in a profile asks only for what each guest can do.
             Some(Gap::Blocked { .. } | Gap::NeedsCpuLimit) => {
@@ -282,7 +285,13 @@ impl Guest<'_> {
             if self.own.mode != Mode::Auto {
                 return Some(Gap::NotAutomatic);
             }
-            return (range.max < range.size).then_some(Gap::MaxBelowSize);
+            let of_node = self
+                .short_range
+                .clone()
+                .filter(|_| resource == Resource::Memory);
+            return (range.max < range.size)
+                .then_some(Gap::MaxBelowSize)
+                .or(of_node);
         }
 
         let next = top(advice.growth_at_next_start, resource)

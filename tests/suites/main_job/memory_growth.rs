@@ -148,3 +148,22 @@ fn a_stop_takes_back_unused_growth() {
         have_configured_sizes(&node)
     });
 }
+
+#[test]
+fn the_range_line_says_what_the_node_can_back_until_the_neighbour_is_managed() {
+    let neighbour = Vm::stock(102).memory(24_576).uses_memory(1000.0);
+    let node = Node::shaped(
+        |scenario| scenario.node.memory_mib = 32_768,
+        [prepared(101).memory(4096), neighbour],
+    );
+    node.write_config("vms: {101: {memory: {max: 4GiB}}}");
+    let daemon = node.daemon();
+    let line = |state: &serde_json::Value| state["vms"][0]["ranges"].to_string();
+    daemon.eventually("the line names the step", |state| {
+        line(state).contains("of the 4 GiB that you allow, because the node has no more to spare. Run `vm-autoscale manage --all`")
+    });
+    node.agent(["manage", "--all"]).succeeded();
+    daemon.eventually("the range has memory behind it", |state| {
+        line(state).contains("can reach the 4 GiB that you allow")
+    });
+}

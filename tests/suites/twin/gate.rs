@@ -1,8 +1,6 @@
 //! The upper bounds on the rates of failures. They hold for the seeds 1 to 100; [`Kind::is_forbidden`] holds for any.
 //!
-//! A bound is about a quarter above its rate, and leaves room for one more case. A percentage stays below 100, or it could not fail.
-//! The exception is the rises into a ceiling on an overcommitted node: a whole ceiling must fit, and that node has no memory for one.
-//! The two figures for each guest have a twentieth to spare.
+//! A count has a tenth to spare, or one more case. The lost rises, the changes and the excess have a twentieth.
 
 use vm_autoscale_twin::Run;
 use vm_autoscale_twin::judge::{Findings, GuestCause, Kind, Rise};
@@ -14,9 +12,9 @@ pub(crate) struct Rates {
     /// In percent of the days.
     days_with_host_kill: f64,
     worse_days: f64,
-    /// In percent of the rises that a size of their guest can hold, and of those that need the ceiling of a prepared VM.
+    /// In percent of the rises that the admin's range and the node allow, and of those among them above the configured size.
     lost_rises: f64,
-    lost_rises_into_ceiling: f64,
+    lost_rises_above_size: f64,
     /// In 100 days.
     kills_within_size: f64,
     flaps: f64,
@@ -28,27 +26,30 @@ pub(crate) struct Rates {
     excess_of_a_guest: f64,
 }
 
+/// For a rate that cannot fail, because the days of its group have no such rise.
+const NO_BOUND: f64 = f64::INFINITY;
+
 /// The bounds of each group, in the order of the fields of [`Rates`].
 #[rustfmt::skip]
 const BOUNDS: &[(&str, [f64; 10])] = &[
-    ("yes",             [  0.0,   3.0,   1.0,   4.0,   3.0,   3.0,   3.0,   3.0,  0.15,  0.01]),
-    ("balloon, slow",   [  3.0,   3.0,   1.0,   4.0,   3.0,   3.0,   3.0,  23.0,  2.48,  0.01]),
-    ("balloon, fast",   [  3.0,   3.0,   1.0,   4.0,   6.0,   3.0,   3.0,  24.0,  2.27,  0.01]),
-    ("plain",           [  4.0,   3.0,  11.0,  99.5,  88.0,  10.0,  31.0,  76.0,  8.51,  0.14]),
-    ("swap",            [  3.0,  36.0,  10.0,  61.0, 184.0,  15.0,  41.0, 119.0, 15.23,  0.13]),
-    ("deflate",         [  3.0,  13.0,   7.0,   4.0, 141.0,  19.0,   3.0, 159.0, 20.40,  0.05]),
-    ("sizes fit",       [  0.0,   3.0,   4.0,  88.0,  38.0,  10.0,   8.0,  27.0,  4.08,  0.60]),
-    ("overcommitted",   [ 57.0,   2.0,  26.0, 100.0, 778.0,  44.0,  13.0, 328.0, 36.23,  0.03]),
-    ("roomy",           [  0.0,   3.0,   1.0,  33.0,   3.0,   3.0,   3.0,  29.0,  4.40,  1.87]),
-    ("fit, KVM",        [  0.0,   3.0,   3.0,  75.0,  38.0,  10.0,   8.0,  29.0,  4.33,  0.38]),
-    ("overcom., KVM",   [ 30.0,   8.0,  22.0,  99.0, 349.0,  51.0,  16.0, 258.0, 30.92,  0.08]),
-    ("roomy, KVM",      [  0.0,   3.0,   1.0,   8.0,   5.0,   3.0,   3.0,  30.0,  4.55,  1.47]),
-    ("opt-outs",        [ 57.0,   9.0,  11.0,  99.0, 325.0,  10.0,  33.0, 131.0, 16.33,  0.14]),
-    ("databases",       [  0.0,   3.0,   1.0,  32.0,   3.0,  10.0,   3.0,  32.0,  5.45,  2.59]),
-    ("small, fit",      [  0.0,   3.0,   2.0,  16.0,   7.0,   3.0,  32.0,  17.0,  2.80,  0.48]),
-    ("small, overcom.", [ 16.0,  23.0,   4.0,  81.0,  52.0,   8.0,  63.0,  28.0,  3.68,  0.26]),
-    ("administered",    [  0.0,   3.0,   4.0,  22.0,   6.0,   3.0,  44.0,  83.0,  8.32,  3.94]),
-    ("edited",          [  0.0,   3.0,   5.0,  21.0,   7.0,   3.0,   3.0,  90.0, 11.67,  4.07]),
+    ("yes",             [  0.0,   3.0,   1.0, NO_BOUND,   3.0,   3.0,   3.0,   2.0,  0.15,  0.01]),
+    ("balloon, slow",   [  3.0,   3.0,   1.0, NO_BOUND,   3.0,   3.0,   3.0,  20.0,  2.48,  0.01]),
+    ("balloon, fast",   [  3.0,   3.0,   1.0, NO_BOUND,   5.0,   3.0,   3.0,  20.0,  2.27,  0.01]),
+    ("plain",           [  4.0,   3.0,  13.0,  67.0,  67.0,  16.0,   7.0,  93.0, 12.41,  0.30]),
+    ("swap",            [  3.0,  33.0,  16.0,  71.0, 184.0,  15.0,   6.0, 133.0, 17.47,  0.36]),
+    ("deflate",         [  3.0,  13.0,  19.0,  93.0, 127.0,  19.0,   3.0, 174.0, 22.00,  0.11]),
+    ("sizes fit",       [  0.0,   3.0,  15.0,  72.0,  36.0,  18.0,   3.0,  30.0,  5.38,  0.81]),
+    ("overcommitted",   [ 56.0,   2.0,  32.0,  96.7, 682.0,  52.0,   4.0, 278.0, 36.23,  0.03]),
+    ("roomy",           [  0.0,   3.0,  13.0,  64.0,   3.0,   3.0,   3.0,  24.0,  4.37,  1.81]),
+    ("fit, KVM",        [  0.0,   3.0,  14.0,  68.0,  36.0,  18.0,   3.0,  32.0,  5.77,  0.54]),
+    ("overcom., KVM",   [ 29.0,   8.0,  31.0,  98.7, 330.0,  51.0,   8.0, 228.0, 32.55,  0.04]),
+    ("roomy, KVM",      [  0.0,   3.0,  12.0,  60.0,   5.0,   3.0,   3.0,  25.0,  4.50,  1.41]),
+    ("opt-outs",        [ 47.0,   9.0,  18.0,  88.0, 300.0,  14.0,  20.0, 115.0, 16.33,  0.14]),
+    ("databases",       [  0.0,   3.0,  12.0,  60.0,   3.0,   8.0,   3.0,  32.0,  5.79,  2.59]),
+    ("small, fit",      [  0.0,   3.0,   7.0,  33.0,   7.0,   3.0,  32.0,  15.0,  3.05,  0.48]),
+    ("small, overcom.", [ 16.0,  23.0,  10.0,  50.0,  79.0,   8.0,  58.0,  38.0,  6.03,  0.26]),
+    ("administered",    [  0.0,   2.0,  10.0,  40.0,   6.0,   2.0,   2.0,  69.0,  8.19,  3.73]),
+    ("edited",          [  0.0,   2.0,  16.0,  53.0,   6.0,   2.0,   2.0,  76.0, 11.67,  3.78]),
 ];
 
 impl Rates {
@@ -73,7 +74,7 @@ impl Rates {
             days_with_host_kill: in_100_days(&|findings| findings.count(Kind::is_host_kill).min(1)),
             worse_days: percent(worse.count(), runs.len()),
             lost_rises: lost(|rise| rise.is_possible),
-            lost_rises_into_ceiling: lost(|rise| rise.needs_ceiling),
+            lost_rises_above_size: lost(|rise| rise.is_above_size),
             kills_within_size: failures(|kind| {
                 kind.is_guest_kill() && kind != Kind::GuestKill(GuestCause::AboveConfiguredSize)
             }),
@@ -102,8 +103,8 @@ impl Rates {
             ),
             ("% of the possible rises are lost", self.lost_rises),
             (
-                "% of the rises into a ceiling are lost",
-                self.lost_rises_into_ceiling,
+                "% of the possible rises above the configured size are lost",
+                self.lost_rises_above_size,
             ),
             (
                 "guest kills in 100 days are within the configured size",

@@ -1,7 +1,7 @@
 //! Maximums that can be `unlimited`.
 
 use super::{Scalar, nearest, split_unit};
-use vm_autoscale_model::{Hours, MOST_CHANGES, Percent, Ratio};
+use vm_autoscale_model::{Hours, MOST_CHANGES, MemoryOvercommit, Percent, Ratio};
 
 /// The word for no maximum.
 const UNLIMITED: &str = "unlimited";
@@ -77,6 +77,23 @@ impl Scalar for Option<Percent> {
 
 /// The maximum ratio. Usual ratios are 4 to 10.
 const TIMES_MAX: f64 = 100.0;
+
+impl Scalar for MemoryOvercommit {
+    fn expected() -> String {
+        format!("auto, {}", Option::<Ratio>::expected())
+    }
+
+    fn read(text: &str) -> Result<Self, Option<String>> {
+        if text == "auto" {
+            return Ok(Self::Auto);
+        }
+        Scalar::read(text).map(Self::UpTo)
+    }
+
+    fn show(&self) -> String {
+        self.to_string()
+    }
+}
 
 /// A maximum overcommit ratio; `None` means unlimited.
 impl Scalar for Option<Ratio> {

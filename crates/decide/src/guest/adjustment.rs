@@ -14,7 +14,7 @@ use super::range::Range;
 use super::{Evaluation, live};
 use crate::learned::{Learned, ManualEditHold};
 use crate::readings::{pending_growth, pending_release};
-use crate::tuning::{ABOVE_MARGIN, BETWEEN_STEPS, LEAST_CALM, WORTHWHILE};
+use crate::tuning::{ABOVE_MARGIN, BETWEEN_STEPS, KEPT_FROM_GROWTH, LEAST_CALM, WORTHWHILE};
 
 /// The sizes between which the agent may move a guest to balance the node.
 #[derive(Clone)]
@@ -319,6 +319,18 @@ impl Adjustment {
 
             is_filled_at_boot: vm.memory.balloon.is_filled_at_boot,
         }
+    }
+
+    /// The part of its `occupied` memory that the guest gives up for the growth of another.
+    pub(crate) fn lendable(&self, occupied: Size) -> Size {
+        if !self.can_shrink || self.is_filled_at_boot {
+            return Size::ZERO;
+        }
+        let keeps = (self.peak_size.min(self.configured))
+            .max(self.configured * KEPT_FROM_GROWTH)
+            .max(self.in_use)
+            .max(self.least);
+        (occupied.min(self.current) - keeps).max(Size::ZERO)
     }
 
     /// The amount that the agent can reclaim without going below the guest's recent peak.

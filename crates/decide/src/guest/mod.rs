@@ -30,9 +30,9 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use vm_autoscale_model::{
-    Capability, CurrentSettings, Hold, HostLimits, Limits, Method, Mode, Moment, OpenWindow,
-    Reason, Resource, ResourceSettings, Selection, Settings, Size, Snapshot, VmSettings, VmView,
-    Zone,
+    Capability, CurrentSettings, Hold, HostLimits, Limits, MemoryOvercommit, Method, Mode, Moment,
+    OpenWindow, Reason, Resource, ResourceSettings, Selection, Settings, Size, Snapshot,
+    VmSettings, VmView, Zone,
 };
 
 use crate::gates;
@@ -196,6 +196,12 @@ impl<'a> Evaluation<'a> {
         if resource == Resource::Memory && vm.owner == self.snapshot.node {
             let balloon = &learned.state(vm.id, resource).balloon;
             proposal.reclaimed = live::reclaimed(vm, balloon, self.widest.memory_max, self.now);
+            // DIMMs could not be taken back.
+            proposal.may_borrow = self.host.memory_overcommit == MemoryOvercommit::Auto
+                && proposal.verdict.method == Some(live::memory_method(vm));
+            let occupied = vm.memory.resident.get().unwrap_or_default();
+            proposal.lendable = (proposal.adjustment.as_ref())
+                .map_or(Size::ZERO, |it| it.lendable(occupied.into()));
             proposal.grown_cache = cache_growth::held(vm, learned, self.now);
             proposal.deflatable = live::deflatable(vm, balloon, self.now);
             if proposal.verdict.method.is_some_and(Method::moves_balloon) && !self.has_opted_out {

@@ -58,6 +58,10 @@ pub(crate) struct Proposal {
     pub(crate) reclaimed: Size,
     /// See [`super::live::deflatable`]. Zero for CPU.
     pub(crate) deflatable: Size,
+    /// Whether a need above the configured size may get the idle memory of other VMs. False for CPU.
+    pub(crate) may_borrow: bool,
+    /// The memory that the guest occupies, and can give up for such a need.
+    pub(crate) lendable: Size,
     /// The guest shrinks below this size only if the node runs low. `None` if it follows its need, or is not measured.
     pub(crate) resting_size: Option<Size>,
     /// How far the agent may move the guest to balance the node.
@@ -165,6 +169,8 @@ impl Proposal {
             needed: Size::ZERO,
             reclaimed: Size::ZERO,
             deflatable: Size::ZERO,
+            may_borrow: false,
+            lendable: Size::ZERO,
             resting_size: None,
             adjustment: None,
             adjustment_if_refused: None,
@@ -196,6 +202,10 @@ impl Proposal {
             return;
         }
         let state = learned.state_mut(verdict.vm, verdict.resource);
+        let grows = self.allocation_delta() > Size::ZERO;
+        state.in_use = (self.adjustment.as_ref())
+            .filter(|_| !grows)
+            .map(|it| it.in_use);
         state.low = state.low.after(self.low_reading);
         state.calm = state.calm.after(self.reclaimable_reading);
         match verdict.reason {
@@ -249,7 +259,10 @@ impl Proposal {
             (Demand::Need, false) => (Size::ZERO, needed),
             (Demand::Headroom, false) => (needed, self.owed),
             (Demand::Announced, true) => (Size::ZERO, self.owed),
-            (Demand::Extra, _) => (self.owed, Size::INFINITE),
+            (Demand::Growth, false) if self.may_borrow => (self.owed, Size::INFINITE),
+            (Demand::Extra, is_announced) if is_announced || !self.may_borrow => {
+                (self.owed, Size::INFINITE)
+            }
             _ => (Size::ZERO, Size::ZERO),
         };
         (from.max(self.occupied), to)

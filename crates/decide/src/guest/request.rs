@@ -11,8 +11,16 @@ pub(crate) enum Demand {
     Headroom,
     /// Memory up to the configured size for a hint, a daily peak or the minimum.
     Announced,
-    /// Memory or CPU above the configured size. CPU up to that size needs no grant.
+    /// Memory above the configured size that the guest needs, and may get from [the idle memory of others](crate::node::growth).
+    Growth,
+    /// Any other memory or CPU above the configured size. CPU up to that size needs no grant.
     Extra,
+}
+
+impl Demand {
+    pub(crate) fn is_above_configured(self) -> bool {
+        matches!(self, Self::Growth | Self::Extra)
+    }
 }
 
 /// The request of one VM for more of a resource.

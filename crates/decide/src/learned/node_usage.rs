@@ -27,6 +27,11 @@ impl NodeUsage {
         self.risen = (self.risen + step).min(speed * seconds);
     }
 
+    /// The memory that the rise takes before a balloon can react.
+    pub(crate) fn lead(&self) -> Size {
+        self.rise.lead()
+    }
+
     /// The further memory that the rise is expected to take.
     pub(crate) fn ahead(&self) -> Size {
         self.risen * USAGE_GOES_ON

@@ -14,7 +14,9 @@ use super::virtio_mem::Plugging;
 use super::{BalloonState, Rise};
 use crate::policy;
 use crate::tuning::{CACHE_KEPT, CACHE_KEPT_AFTER_SHRINK, CACHE_MISSED_AFTER_SHRINK};
-use vm_autoscale_model::{Caps, ChangeResult, MOST_CHANGES, Moment, Outcome, Per, PolicyKind};
+use vm_autoscale_model::{
+    Caps, ChangeResult, MOST_CHANGES, Moment, Outcome, Per, PolicyKind, Size,
+};
 
 /// The time after a refusal in which the hysteresis of the capacity applies.
 const REFUSED: Duration = Duration::from_secs(5 * 60);
@@ -80,6 +82,9 @@ pub(crate) struct ResourceLearned {
     /// The rise of the need for memory.
     #[serde(skip)]
     pub(crate) rise: Rise,
+    /// The size for the peak of the last minutes at the last tick; `None` if the guest could give up nothing.
+    #[serde(skip)]
+    pub(crate) in_use: Option<Size>,
     /// The memory that the guest has got ahead of its last rise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "advance")]

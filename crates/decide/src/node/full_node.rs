@@ -71,13 +71,15 @@ pub(crate) fn full_node(
     if refused > Size::ZERO || memory.is_buffer_gone() {
         wanted = refused + (memory.buffer - memory.free_after_shrinks()).max(Size::ZERO);
     }
-    let extras = (proposals.iter()).filter_map(|p| Some((p.priority, p.refused?)));
-    let extras = extras.filter(|(_, request)| request.demand == Demand::Extra);
-    let extras = extras.map(|(priority, request)| (priority, request.extra));
-    if let Some((priority, extra)) = extras.reduce(|a, b| (a.0.min(b.0), a.1 + b.1)) {
-        let (left, _) = capacity_for(Demand::Extra, priority, proposals, memory);
-        wanted =
-            wanted.max(extra + Capacity::new(Resource::Memory, memory.total).hysteresis - left);
+    for demand in [Demand::Growth, Demand::Extra] {
+        let extras = (proposals.iter()).filter_map(|p| Some((p.priority, p.refused?)));
+        let extras = extras.filter(|(_, request)| request.demand == demand);
+        let extras = extras.map(|(priority, request)| (priority, request.extra));
+        if let Some((priority, extra)) = extras.reduce(|a, b| (a.0.min(b.0), a.1 + b.1)) {
+            let (left, _) = capacity_for(demand, priority, proposals, memory);
+            wanted =
+                wanted.max(extra + Capacity::new(Resource::Memory, memory.total).hysteresis - left);
+        }
     }
     let lacks = shortage(proposals, memory, snapshot);
     (wanted > Size::ZERO).then(|| FullNode {

@@ -21,7 +21,9 @@ use vm_autoscale_model::{
     Missing, Moment, NextStart, Reading, ReclaimCause, Resource, Size, Snapshot, VmId, VmView,
 };
 
+use super::growth::Growth;
 use crate::guest::NodePressure;
+use crate::guest::proposal::Proposal;
 use crate::learned::{BalloonState, Learned};
 use crate::readings::{
     is_starting, pending_growth, pending_release, remaining_changes, running, unselected,
@@ -41,7 +43,8 @@ pub(crate) struct NodeMemory {
     pub(crate) available: Size,
     /// The memory that would be free if each guest occupied all that the table above counts for it.
     free: Size,
-    /// The counted memory for which the agent reclaims nothing, because a reading is doubtful or `memory_overcommit` allows it.
+    /// The counted memory for which the agent reclaims nothing, because a reading is doubtful, `memory_overcommit` allows it, or
+    /// untouched memory covers it.
     tolerated: Size,
     /// The amount by which the configured sizes exceed the node, if it is within [`Self::slack`]. They then count as fitting.
     rounding: Size,
@@ -50,6 +53,7 @@ pub(crate) struct NodeMemory {
     pub(crate) of_windows: Size,
     /// The memory that `max_memory` and `memory_overcommit` leave.
     under_limits: Size,
+    pub(crate) growth: Growth,
     /// The memory that page caches above the configured sizes may still take.
     for_caches: Size,
     /// The commitments beyond the node's memory that `memory_overcommit` allows.
@@ -67,6 +71,7 @@ pub(crate) struct NodeMemory {
     peaks: BTreeMap<VmId, Mib>,
     stopped: BTreeMap<VmId, Mib>,
     boots: BTreeMap<VmId, LastBoot>,
+    has_unmanaged_vms: bool,
     failed_plugs: BTreeMap<VmId, FailedPlug>,
     /// The reason why `untouched` is incomplete.
     pub(crate) unknown: Option<Missing>,
@@ -75,7 +80,7 @@ pub(crate) struct NodeMemory {
     /// The memory that is kept free, so that a VM gets reclaimed memory back without waiting for another VM to shrink. It
     /// grows with the overcommitment of the node.
     pub(crate) buffer: Size,
-    usual_buffer: Size,
+    pub(super) usual_buffer: Size,
     /// The rest of the usual buffer, the last of the ARC, and pvestatd's target. No guest goes below its configured size for it.
     pub(crate) set_aside: Size,
     /// See [`NodePressure::pvestatd_share`].
@@ -98,6 +103,9 @@ struct Managed {
     starting: Size,
     unmeasured: Size,
     growing: Size,
+    /// The memory that the VMs have above their configured sizes, and the part that all guests use of theirs.
+    grown: Size,
+    growth_in_use: Size,
     being_freed: Size,
     /// The part of that memory which comes too late for a VM that starts now.
     freed_late: Size,
@@ -117,7 +125,7 @@ struct Managed {
 }
 
 impl Managed {
-    fn add_container(&mut self, vm: &VmView, container: &ContainerView) {
+    fn add_container(&mut self, vm: &VmView, container: &ContainerView, in_use: Size) {
         let sudden_growth = Size::from(container.growth_capacity);
         let growth = pending_growth(vm, Resource::Memory);
         let limit = Size::from(vm.memory.ceiling.get().unwrap_or(vm.memory.configured)) + growth;
@@ -130,11 +138,12 @@ impl Managed {
             self.untouched += (hard - used).max(Size::ZERO);
             self.above_configured += (limit - used).max(Size::ZERO);
             self.below_configured -= limit - used.min(configured);
+            self.growth_in_use += (in_use.min(limit) - configured).max(Size::ZERO);
             self.being_freed += pending_release(vm, Resource::Memory);
         }
     }
 
-    fn add_vm(&mut self, vm: &VmView, balloon: &BalloonState, now: Moment) {
+    fn add_vm(&mut self, vm: &VmView, balloon: &BalloonState, in_use: Size, now: Moment) {
         let memory = &vm.memory;
         let sizes = balloon.size_and_target(vm, now);
         let (current, target) =
@@ -164,6 +173,11 @@ impl Managed {
         self.being_freed += (current - target).max(Size::ZERO);
         self.freed_late += (occupied.min(current) - target - FREED_DURING_START).max(Size::ZERO);
         self.below_configured += configured - target;
+        // The empty balloon of a boot is no growth.
+        if balloon.is_agents(vm) || !vm.running_changes.is_empty() {
+            self.grown += (target - configured).max(Size::ZERO);
+            self.growth_in_use += (in_use.min(target) - configured).max(Size::ZERO);
+        }
         let in_file = memory.balloon.configured.unwrap_or_default();
         self.below_file += (Size::from(in_file) - occupied - untouched).max(Size::ZERO);
 
@@ -181,11 +195,13 @@ impl Managed {
     fn of(snapshot: &Snapshot, learned: &Learned, now: Moment) -> Self {
         let mut sum = Self::default();
         for vm in running(snapshot) {
+            let state = learned.state(vm.id, Resource::Memory);
+            let in_use = state.in_use.unwrap_or(Size::INFINITE);
             match &vm.container {
-                Some(container) => sum.add_container(vm, container),
+                Some(container) => sum.add_container(vm, container, in_use),
                 // A VM with an unreadable configuration counts with those that are not managed.
                 None if vm.unreadable.is_some() => {}
-                None => sum.add_vm(vm, &learned.state(vm.id, Resource::Memory).balloon, now),
+                None => sum.add_vm(vm, &state.balloon, in_use, now),
             }
         }
         sum
@@ -204,9 +220,9 @@ impl NodeMemory {
             Reading::Known { value, at, .. } => (Size::from(*value), *at),
             Reading::Unknown(why) => return Err(Missing::NodeMemory(why.clone())),
         };
-        let terms = Terms::new(snapshot, limits, reported, learned, now);
-        let used = terms.used();
+        let used = Size::from(snapshot.host.memory_total) - reported;
         learned.node_usage.record(used, read);
+        let terms = Terms::new(snapshot, limits, reported, learned, now);
 
         Ok(Self {
             total: terms.total,
@@ -220,6 +236,7 @@ impl NodeMemory {
             of_others: terms.of_others(),
             of_windows: terms.of_windows,
             under_limits: terms.under_limits(),
+            growth: terms.growth(),
             for_caches: terms.for_caches(),
             overcommit: terms.overcommit(),
             untouched: terms.untouched(),
@@ -228,6 +245,7 @@ impl NodeMemory {
             peaks: peaks(snapshot, learned),
             stopped: stopped(snapshot, learned),
             boots: boots(snapshot, learned),
+            has_unmanaged_vms: !snapshot.host.demand.sizes.is_empty(),
             failed_plugs: failed_plugs(snapshot, learned, now),
             expected_rise: learned.node_usage.ahead().max(terms.rise_of_starts()),
             just_stopped: learned.stops.record(&terms.sizes, now),
@@ -286,7 +304,10 @@ impl NodeMemory {
     }
 
     /// The account for commands. An error names the reading that is missing for it.
-    pub(crate) fn into_account(self) -> Result<MemoryAccount, Missing> {
+    pub(crate) fn into_account(
+        self,
+        short_ranges: BTreeMap<VmId, Mib>,
+    ) -> Result<MemoryAccount, Missing> {
         let free = self.uncommitted();
         let (vms, unoccupied) = (self.sizes, self.available - self.starting);
         self.unknown.map_or(
@@ -300,6 +321,8 @@ impl NodeMemory {
                 peaks: self.peaks,
                 stopped: self.stopped,
                 boots: self.boots,
+                short_ranges,
+                has_unmanaged_vms: self.has_unmanaged_vms,
                 failed_plugs: self.failed_plugs,
             }),
             Err,
@@ -337,6 +360,28 @@ impl NodeMemory {
         self.free -= amount;
         self.under_limits -= amount;
         self.for_caches -= amount;
+        self.growth.unclaimed -= amount;
+    }
+
+    /// The memory for [`Demand::Growth`](crate::guest::request::Demand) of this `priority` once balloons have freed it, if `owed` must stay
+    /// free for other guests.
+    pub(crate) fn for_growth(
+        &self,
+        priority: u32,
+        proposals: &[&mut Proposal],
+        owed: Size,
+    ) -> Size {
+        let kept = self.buffer.max(self.usual_buffer) + owed + self.just_stopped.into();
+        let growth = Growth {
+            unclaimed: self.growth.unclaimed + self.being_freed - kept,
+            ..self.growth
+        };
+        growth.left(priority, proposals)
+    }
+
+    /// Adds a scale-up that was handed out for such a demand.
+    pub(crate) fn add_growth(&mut self, amount: Size) {
+        self.tolerated += self.growth.add(amount);
     }
 
     /// Why the node is low on memory, if it has `refused` this much to guests.

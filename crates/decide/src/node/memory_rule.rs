@@ -2,10 +2,10 @@
 //!
 //! [One account](NodeMemory) counts each managed VM with all that its balloon lets it touch. Each tick has three steps:
 //!
-//! 1. **Grant.** A guest that needs its own memory back gets any that is available. Other scale-ups get only memory that
-//!    is committed to nobody. If that is too little, guests give up their [surplus](super::surplus).
-//! 2. **Divide.** The node's memory is shared out in the order of [`Rank`]: needs, recent peaks, a free buffer, configured
-//!    sizes, and last what guests have above those. This gives each guest a target size.
+//! 1. **Grant.** A guest that needs its own memory back gets any that is available. A need above the configured size gets
+//!    [the idle memory of others](super::growth), and other scale-ups only memory that is committed to nobody. If that is too little, guests give up their [surplus](super::surplus).
+//! 2. **Divide.** The node's memory is shared out in the order of [`Rank`]: needs, recent peaks, a free buffer, growth in
+//!    use, configured sizes, and last the rest of what guests have above those. This gives each guest a target size.
 //! 3. **Move.** If too little is free, guests above their target size shrink. If more is free, guests below it grow.
 //!
 //! A node on which the configured sizes fit needs no buffer, so all its guests keep those sizes. The target sizes do not
@@ -25,7 +25,8 @@ use super::memory::NodeMemory;
 use super::surplus;
 use crate::guest::adjustment::{GrowReason, worthwhile};
 use crate::guest::proposal::{self, Proposal};
-use crate::guest::request::Demand;
+use crate::guest::request::{Demand, Request};
+use crate::tuning::KEPT_FROM_GROWTH;
 
 /// The uses of memory, in the order in which they are served. The present need of each guest comes before all of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +39,8 @@ enum Rank {
     Buffer,
     /// The configured size of Windows, which takes all of it at its next boot anyway.
     Windows,
+    /// Half of each configured size, while growth goes before the other half.
+    Half,
     /// The rest, for one priority after the other.
     Priority(Reverse<u32>, Purpose),
     /// See [`NodeMemory::set_aside`].
@@ -48,11 +51,13 @@ enum Rank {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Purpose {
+    /// Memory in use above the configured size, within [the bound](super::growth).
+    Growth,
     /// The configured size of a guest whose page cache was too small.
     Cache,
 
     Configured,
-    /// Memory in use above the configured size. Reclaiming it can cause an OOM kill, but without the agent the guest
+    /// Other memory in use above the configured size. Reclaiming it can cause an OOM kill, but without the agent the guest
     /// would never have had it.
     AboveConfigured,
 }
@@ -69,15 +74,20 @@ pub(crate) fn apply(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
         .filter(|request| request.demand == Demand::Need)
         .map(|request| request.extra)
         .sum();
-    let kept_free = [
+    let mut kept_free = vec![
         (Rank::Urgent, needs + memory.buffer * 0.5),
         (Rank::Peak, refused - needs),
         (Rank::Buffer, memory.buffer * 0.5),
         (Rank::SetAside, memory.set_aside),
     ];
+    let awaited = awaited_growth(proposals, memory);
+    let for_growth: Size = awaited.iter().map(|(_, amount)| *amount).sum();
+    kept_free.extend(awaited);
+    let has_growth = memory.growth.in_use + for_growth > Size::ZERO;
+    let within_bound = has_growth.then_some(memory.growth.within_bound);
     let free = memory.free_after_shrinks() + balance::planned_shrinks(proposals);
     let mut guests = balance::targets(proposals);
-    let division = divide(&mut guests, free, &kept_free);
+    let division = divide(&mut guests, free, &kept_free, within_bound);
     let kept = division.share_of(&kept_free);
     let spare = memory.spare() - kept;
 
@@ -106,14 +116,14 @@ pub(crate) fn apply(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
         .filter(|guest| is_far_below(guest) || holds_extra && guest.target > guest.current)
         .map(GuestTarget::lacks)
         .sum();
-    let tolerated = if refused + memory.requested > Size::ZERO {
+    let tolerated = if refused + for_growth + memory.requested > Size::ZERO {
         Size::ZERO
     } else {
         memory.slack()
     };
     if lacks + owed > tolerated {
         let cause = if lacks > tolerated {
-            memory.cause(refused)
+            memory.cause(refused + for_growth + memory.growth.in_use)
         } else {
             ReclaimCause::FairShare
         };
@@ -123,14 +133,31 @@ pub(crate) fn apply(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
     surplus::grow_caches(proposals, memory);
 }
 
+/// The refused growth that reclaiming can still serve, with its ranks.
+fn awaited_growth(proposals: &[&mut Proposal], memory: &NodeMemory) -> Vec<(Rank, Size)> {
+    let refused = proposals
+        .iter()
+        .filter_map(|p| Some((p.priority, p.refused?)));
+    let refused = refused.filter(|(_, request)| request.demand == Demand::Growth);
+    let mut awaited = Size::ZERO;
+    let part = |(priority, request): (u32, Request)| {
+        let left = memory.for_growth(priority, proposals, deflatable(proposals)) - awaited;
+        let amount = request.extra.min(left).max(Size::ZERO);
+        awaited += amount;
+        (Rank::Priority(Reverse(priority), Purpose::Growth), amount)
+    };
+    refused.map(part).collect()
+}
+
 /// Sets the target sizes of the `guests` by dividing their memory plus the `free` memory by rank. `kept_free` competes in
-/// the same division.
+/// the same division. `within_bound` is the fraction of the growth that goes before idle memory, if there is any growth.
 fn divide(
     guests: &mut [GuestTarget<'_>],
     free: Size,
     kept_free: &[(Rank, Size)],
+    within_bound: Option<f64>,
 ) -> Division<Rank> {
-    let parts = Vec::from_iter(guests.iter().map(parts));
+    let parts = Vec::from_iter(guests.iter().map(|guest| parts(guest, within_bound)));
     let above_need = guests
         .iter()
         .zip(&parts)
@@ -145,7 +172,7 @@ fn divide(
 }
 
 /// The size that `guest` keeps in any case, and the further memory that it asks for with each rank.
-fn parts(guest: &GuestTarget<'_>) -> (Size, [(Rank, Size); 4]) {
+fn parts(guest: &GuestTarget<'_>, within_bound: Option<f64>) -> (Size, [(Rank, Size); 6]) {
     let adjustment = &guest.adjustment;
     let rank = |purpose| Rank::Priority(Reverse(guest.proposal.priority), purpose);
     let configured = adjustment
@@ -159,9 +186,19 @@ fn parts(guest: &GuestTarget<'_>) -> (Size, [(Rank, Size); 4]) {
     } else {
         rank(Purpose::Configured)
     };
+    let half = within_bound.map_or(Size::ZERO, |_| adjustment.configured * KEPT_FROM_GROWTH);
+    let growth = (adjustment.in_use.min(guest.current) - adjustment.configured).max(Size::ZERO)
+        * within_bound.unwrap_or(0.0);
+    let with_growth = if growth > Size::ZERO {
+        adjustment.configured + growth
+    } else {
+        Size::ZERO
+    };
     let sizes = [
         (Rank::Peak, adjustment.peak_size.min(adjustment.configured)),
+        (Rank::Half.min(rank_of_configured), half.min(configured)),
         (rank_of_configured, configured),
+        (rank(Purpose::Growth), with_growth),
         (rank(Purpose::AboveConfigured), adjustment.in_use),
         (Rank::Idle(Reverse(guest.proposal.priority)), Size::INFINITE),
     ];
@@ -194,7 +231,7 @@ fn is_far_below(guest: &GuestTarget<'_>) -> bool {
 /// The memory that the node has refused to guests below their configured size.
 pub(crate) fn refused_below_configured_size(proposals: &[&mut Proposal]) -> Size {
     let refused = proposals.iter().filter_map(|p| p.refused);
-    let owed = refused.filter(|request| request.demand != Demand::Extra);
+    let owed = refused.filter(|request| !request.demand.is_above_configured());
     owed.map(|request| request.extra).sum()
 }
 
@@ -204,19 +241,24 @@ fn grant(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
         Demand::Need,
         Demand::Headroom,
         Demand::Announced,
+        Demand::Growth,
         Demand::Extra,
     ] {
         let mut capacity = Capacity::new(Resource::Memory, memory.total);
         for &priority in &priorities {
             let left = capacity_for(demand, priority, proposals, memory);
             proposal::serve(proposals, demand, priority, |requests| {
-                let counts_committed = matches!(demand, Demand::Announced | Demand::Extra);
+                let counts_committed = demand == Demand::Announced || demand.is_above_configured();
                 if let Some(why) = memory.unknown.clone().filter(|_| counts_committed) {
                     return vec![Err(Reason::Unmeasured { why }); requests.len()];
                 }
                 (capacity.left, capacity.committed) = left;
                 let grants = capacity.share(requests);
-                memory.hand_out(grants.iter().flatten().copied().sum());
+                let granted = grants.iter().flatten().copied().sum();
+                memory.hand_out(granted);
+                if demand == Demand::Growth {
+                    memory.add_growth(granted);
+                }
                 grants
             });
         }
@@ -234,6 +276,15 @@ pub(crate) fn capacity_for(
         Demand::Need => (memory.available, Size::ZERO),
         Demand::Headroom => (memory.spare(), memory.available - memory.spare()),
         Demand::Announced => (memory.uncommitted(), memory.untouched),
+        Demand::Growth => {
+            let (uncommitted, committed) = capacity_for(Demand::Extra, priority, proposals, memory);
+            let idle = memory.for_growth(priority, proposals, deflatable(proposals));
+            if idle >= memory.available {
+                (memory.available, Size::ZERO)
+            } else {
+                (idle.max(uncommitted), committed)
+            }
+        }
         Demand::Extra => {
             let equal_or_higher = proposals.iter().filter(|p| p.priority >= priority);
             let reclaimed: Size = equal_or_higher.map(|p| p.reclaimed).sum();
@@ -241,17 +292,21 @@ pub(crate) fn capacity_for(
             let idle: Size = lower
                 .filter_map(|p| Some(p.adjustment.as_ref()?.idle()))
                 .sum();
-            // A VM with `deflate-on-oom` can take its ceiling at any time, so only its own scale-up gets that memory.
-            let resting = proposals
-                .iter()
-                .filter(|p| p.allocation_delta() <= Size::ZERO);
-            let deflatable: Size = resting.map(|p| p.deflatable).sum();
+            let deflatable = deflatable(proposals);
             (
                 memory.for_extra(reclaimed + deflatable - idle),
                 memory.untouched + reclaimed + deflatable,
             )
         }
     }
+}
+
+/// A VM with `deflate-on-oom` can take its ceiling at any time, so only its own scale-up gets that memory.
+fn deflatable(proposals: &[&mut Proposal]) -> Size {
+    let resting = proposals
+        .iter()
+        .filter(|p| p.allocation_delta() <= Size::ZERO);
+    resting.map(|p| p.deflatable).sum()
 }
 
 /// Sets the reason in the verdict of each guest whose cache could grow but got no memory.

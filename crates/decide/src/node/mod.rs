@@ -8,6 +8,7 @@ pub(crate) mod cpu_capacity;
 mod division;
 pub(crate) mod full_node;
 pub(crate) mod gaps;
+pub(crate) mod growth;
 pub(crate) mod live_sizes;
 pub(crate) mod memory;
 pub(crate) mod memory_rule;

@@ -19,6 +19,12 @@ pub fn safe_overcommit(protection: Protection) -> f64 {
     }
 }
 
+/// The memory that `vm` can do without for good, if it must keep `least`.
+pub(super) fn gives((vm, least): (&VmView, Mib)) -> Size {
+    let configured = vm.configured_options.most_memory();
+    Size::from(configured.saturating_sub(least)).min(Size::from(configured) * RECLAIMABLE)
+}
+
 /// The figures of a node with these `proposals` for memory.
 pub(super) fn overcommit(
     proposals: &[&mut Proposal],
@@ -29,10 +35,6 @@ pub(super) fn overcommit(
         .iter()
         .filter_map(|p| Some((snapshot.vms.get(&p.verdict.vm)?, p.least_size?)));
     let mut linux = vms.filter(|(vm, _)| !vm.memory.balloon.is_filled_at_boot);
-    let gives = |(vm, least): (&VmView, Mib)| {
-        let configured = vm.configured_options.most_memory();
-        Size::from(configured.saturating_sub(least)).min(Size::from(configured) * RECLAIMABLE)
-    };
     let refills_huge_pages = snapshot.host.demand.refills_huge_pages;
     let reclaimable = if refills_huge_pages {
         Size::ZERO

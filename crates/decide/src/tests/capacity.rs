@@ -60,6 +60,7 @@ fn the_nodes_capacity_goes_by_priority_and_fairly_within_one() {
 /// A node with this much memory left under its limits.
 pub(super) fn nearly_full(vms: impl IntoIterator<Item = VmView>, left: Mib) -> Harness {
     let mut harness = Harness::with_vms(vms);
+    harness.settings.host.memory_overcommit = RATIO_OF_ONE;
     let kept = harness
         .settings
         .host

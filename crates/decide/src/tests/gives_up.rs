@@ -76,6 +76,7 @@ fn calm_vms_are_reduced_before_a_vm_in_need_is_refused() {
 #[test]
 fn the_shortage_of_a_node_is_made_good_once() {
     let mut harness = a_calm_vm_on_a_full_node();
+    harness.settings.host.memory_overcommit = RATIO_OF_ONE;
     joins(&mut harness, holding(103, Mib::gib(8), 1500));
     wait(&mut harness, 11);
     above_reserve(&mut harness, LOW);

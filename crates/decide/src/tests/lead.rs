@@ -182,6 +182,7 @@ fn a_balloon_that_inflates_after_a_boot_gets_no_shrink() {
 fn a_booting_guest_keeps_what_it_uses_unless_the_node_is_below_its_reserve() {
     let mut harness = node_with([prepared(101)], 20_000);
     harness.settings.host.max_memory = Percent::whole(10);
+    harness.settings.host.is_max_memory_written = true;
     let last = after_reboot(&mut harness, 5000).pop().unwrap();
     assert_eq!((last.from.value(), last.to.value()), (4096.0, 5568.0));
 

@@ -49,7 +49,7 @@ fn set_untouched(node: &mut Node, untouched: Mib) {
         Reading::known(Unselected { cores, untouched }, NOW, Source::ConfigFile);
 }
 
-fn set_priority(node: &mut Node, vm: u32, priority: u32) {
+pub(super) fn set_priority(node: &mut Node, vm: u32, priority: u32) {
     let own = VmSettings {
         priority,
         ..node.harness.profile().clone()
@@ -100,8 +100,9 @@ fn a_failed_reading_of_one_vm_reduces_no_other() {
 }
 
 #[test]
-fn memory_above_the_configured_size_goes_first_even_if_it_is_in_use() {
+fn with_a_ratio_memory_above_the_configured_size_goes_first_even_if_it_is_in_use() {
     let mut node = Node::with(&[8, 8]);
+    node.harness.settings.host.memory_overcommit = RATIO_OF_ONE;
     node.harness.profile().memory.max = Some(Mib::gib(16));
     for need in [8000, 11_000] {
         node.needs[0] = need;
@@ -359,10 +360,11 @@ fn a_node_that_swaps_has_no_buffer_unless_it_clearly_has_memory() {
 }
 
 #[test]
-fn only_a_higher_priority_grows_above_its_configured_size_into_reclaimed_memory() {
+fn with_a_ratio_only_a_higher_priority_grows_into_reclaimed_memory() {
     for (priority, grows) in [(100, false), (200, true)] {
         let mut node = Node::with(&[8; 4]);
         node.harness.profile().memory.max = Some(Mib::gib(16));
+        node.harness.settings.host.memory_overcommit = RATIO_OF_ONE;
         node.harness.profile().cooldown.down = Duration::from_secs(86_400);
         set_priority(&mut node, 101, priority);
         node.needs[0] = 7200;
@@ -380,6 +382,7 @@ fn a_limit_refuses_a_scale_up_and_takes_nothing_from_others() {
     let mut node = Node::with(&[8; 4]);
     node.harness.profile().memory.max = Some(Mib::gib(16));
     node.harness.settings.host.max_memory = Percent::whole(35);
+    node.harness.settings.host.is_max_memory_written = true;
     node.needs[0] = 8000;
     assert_eq!(node.run(60), []);
     let reason = node.harness.reason(101, Resource::Memory);

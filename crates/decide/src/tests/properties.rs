@@ -92,7 +92,7 @@ prop_compose! {
             max_cpu: Percent::whole(max_cpu),
             max_memory: Percent::whole(max_memory),
             reserve_memory: Mib(reserve), is_reserve_written: true,
-            memory_overcommit: Some(Ratio::hundredths(100)),
+            memory_overcommit: RATIO_OF_ONE, is_max_memory_written: true,
             cpu_overcommit: ratio.map(Ratio::hundredths),
             failover_fit: FailoverFit::Ha,
         }
@@ -270,7 +270,8 @@ fn no_plan_leaves_the_limits_or_the_budget() {
             }
             let (cores, mib) = capacity(&before, &harness.settings.host);
             prop_assert!(cpu <= cores.max(0.0) + 1e-6, "{cpu} cores granted of {cores}");
-            prop_assert!(above_configured <= mib.max(0.0) + 1e-6, "{above_configured} MiB granted of {mib}");
+            let has_ratio = harness.settings.host.memory_overcommit != MemoryOvercommit::Auto;
+            prop_assert!(!has_ratio || above_configured <= mib.max(0.0) + 1e-6, "{above_configured} MiB granted of {mib}");
             let available = before.host.memory_available.get().unwrap().saturating_sub(harness.settings.host.reserve_memory);
             prop_assert!(memory <= available.as_f64() + 1e-6, "{memory} MiB granted of {available}");
             let rank = |change: &Change| (!plan.is_urgent(change), change.grows());

@@ -332,7 +332,6 @@ fn host_limits(resource: Resource, host: &HostLimits) -> String {
             },
             host.reserve_memory,
             host.memory_overcommit
-                .map_or("unlimited".to_owned(), |ratio| ratio.to_string())
         ),
     }
 }

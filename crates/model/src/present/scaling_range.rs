@@ -70,6 +70,20 @@ impl ScalingRange {
                  deflate-on-oom, that the node's OOM killer ends a guest. Migrate a VM, or run `vm-autoscale prepare {vm} --undo` and \
                  {prepare} for a ceiling that fits."
             ),
+            Gap::NodeLacksMemory {
+                most,
+                has_unmanaged_vms,
+            } => {
+                let step = if *has_unmanaged_vms {
+                    "Run `vm-autoscale manage --all`, so that the agent can reclaim from the other VMs, or migrate a VM"
+                } else {
+                    "Migrate a VM, give one a smaller size, or raise the limits under `host`"
+                };
+                let most = resource.amount(*most);
+                format!(
+                    "{resource} can count on {most} of the {max} that you allow, because the node has no more to spare. {step}."
+                )
+            }
             Gap::NotAutomatic => format!(
                 "{resource} changes only when you run `vm-autoscale apply {vm}`: the mode is not auto."
             ),

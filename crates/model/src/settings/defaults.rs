@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use super::{
     Budgets, Caps, Cooldown, CpuMethod, CpuSettings, FailoverFit, GuestAgentUse, HistoryLimits,
-    HostLimits, MemoryMethod, MemorySettings, MetricsSettings, Mode, PolicyKind, ResourceSettings,
-    Settings, Shrink, VmSettings,
+    HostLimits, MemoryMethod, MemoryOvercommit, MemorySettings, MetricsSettings, Mode, PolicyKind,
+    ResourceSettings, Settings, Shrink, VmSettings,
 };
 use crate::select::{Select, TrustTags};
-use crate::{Allow, Argv, LedgerSettings, Mib, Percent, Ratio, Zone};
+use crate::{Allow, Argv, LedgerSettings, Mib, Percent, Zone};
 
 impl Default for Settings {
     fn default() -> Self {
@@ -30,9 +30,10 @@ impl Default for Settings {
                 max_cpu: Percent::whole(90),
                 cpu_overcommit: None,
                 max_memory: Percent::whole(90),
+                is_max_memory_written: false,
                 reserve_memory: Mib::gib(2),
                 is_reserve_written: false,
-                memory_overcommit: Some(Ratio::hundredths(100)),
+                memory_overcommit: MemoryOvercommit::Auto,
                 failover_fit: FailoverFit::Ha,
             },
             history: HistoryLimits {

@@ -95,7 +95,7 @@ fn the_annotated_example_shows_the_built_in_values() {
     profile.schedule.clear();
     assert_eq!(profile, built_in.profiles["default"]);
     let mut host = built_in.host;
-    host.is_reserve_written = true;
+    (host.is_reserve_written, host.is_max_memory_written) = (true, true);
     assert_eq!(shown.host, host);
 }
 

@@ -115,12 +115,15 @@ impl fmt::Display for Summary<'_> {
             }
         }
         self.sum(f, "rises", |run| run.with_agent.rises.len())?;
-        self.sum(f, "  that no size of the guest can hold", |run| {
+        self.sum(f, "  beyond the range or the node", |run| {
             run.with_agent.lost_rises(|rise| !rise.is_possible).1
         })?;
         self.lost(f, "  lost, of the others", |rise| rise.is_possible)?;
-        self.lost(f, "  lost, of those into a ceiling", |rise| {
-            rise.needs_ceiling
+        self.lost(f, "  lost, of those above the size", |rise| {
+            rise.is_above_size
+        })?;
+        self.lost(f, "    that a ceiling or a limit holds", |rise| {
+            rise.is_above_size && rise.is_reachable
         })?;
         self.lost(f, "  lost, of those into reclaimed memory", |rise| {
             rise.needs_return

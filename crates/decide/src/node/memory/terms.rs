@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 
 use vm_autoscale_model::{
-    AutoBallooned, HostLimits, MakeRoomRequest, MemoryDemand, Mib, Moment, ReclaimCause, Size,
-    Snapshot, VmId,
+    AutoBallooned, HostLimits, MakeRoomRequest, MemoryDemand, MemoryOvercommit, Mib, Moment,
+    ReclaimCause, Size, Snapshot, VmId,
 };
 
-use super::Managed;
+use super::{Growth, Managed};
 use crate::learned::Learned;
 use crate::readings::{running, unselected};
 use crate::tuning::{
-    BUFFER, BUFFER_RANGE, CACHES_FILL_NODE, CLEARLY_AVAILABLE, FREED_DURING_START, SLACK,
+    BUFFER, BUFFER_RANGE, CACHES_FILL_NODE, CLEARLY_AVAILABLE, FREED_DURING_START,
+    MOST_WITH_GROWTH, SLACK,
 };
 
 /// The readings of one tick, from which the terms follow.
@@ -34,6 +35,8 @@ pub(super) struct Terms<'a> {
     /// The node and its guests are not read at the same instant, so memory that a VM is touching can count twice. A loss
     /// of the memory for managed VMs therefore causes a shrink only when the next tick confirms it.
     unconfirmed: Size,
+    /// The memory that the rise of the node's usage takes before a balloon can react.
+    lead: Size,
 }
 
 impl<'a> Terms<'a> {
@@ -68,11 +71,12 @@ impl<'a> Terms<'a> {
             of_windows,
             follows_command: learned.follows_command(!demand.committed.is_empty(), now),
             unconfirmed: learned.fall_of_memory(reported + managed.occupied, now),
+            lead: learned.node_usage.lead(),
             managed,
         }
     }
 
-    pub(super) fn used(&self) -> Size {
+    fn used(&self) -> Size {
         self.total - self.reported
     }
 
@@ -147,7 +151,7 @@ impl<'a> Terms<'a> {
 
     /// The most memory that may be committed by `memory_overcommit`.
     fn most_committed(&self) -> Size {
-        let ratio = self.limits.memory_overcommit;
+        let ratio = self.limits.memory_overcommit.ratio();
         ratio.map_or(Size::INFINITE, |ratio| ratio.times(self.most_used()))
     }
 
@@ -172,15 +176,74 @@ impl<'a> Terms<'a> {
         self.total * CACHES_FILL_NODE - used - self.managed.withheld
     }
 
+    /// The growth that the bound allows to all VMs together.
+    fn most_growth(&self) -> Size {
+        match self.limits.memory_overcommit {
+            MemoryOvercommit::Auto => {
+                (self.capacity() * MOST_WITH_GROWTH - self.configured() - self.of_arrivals())
+                    .max(Size::ZERO)
+            }
+            MemoryOvercommit::UpTo(_) => Size::ZERO,
+        }
+    }
+
+    /// The memory for guests that are about to run.
+    fn of_arrivals(&self) -> Size {
+        self.requested + self.committed
+    }
+
+    fn within_bound(&self) -> f64 {
+        (self.most_growth() / self.managed.grown.max(Size(1.0))).min(1.0)
+    }
+
+    /// The growth that goes before idle memory.
+    fn growth_in_use(&self) -> Size {
+        self.managed.growth_in_use * self.within_bound()
+    }
+
+    /// The untouched memory of managed guests that they are not about to touch.
+    fn cover(&self) -> Size {
+        self.managed.untouched - self.managed.starting - self.managed.unmeasured - self.lead
+    }
+
+    /// The part of the growth, and of the buffer for it, for which nothing is reclaimed yet.
+    fn covered(&self) -> Size {
+        let growth = self.growth_in_use();
+        (growth + self.buffer().min(growth)).min(self.cover().max(Size::ZERO))
+    }
+
+    pub(super) fn growth(&self) -> Growth {
+        let mut allowed = self.most_growth() - self.managed.grown;
+        if self.limits.is_max_memory_written {
+            allowed = allowed.min(self.most_used() - self.used() - self.managed.growing);
+        }
+        let claimed = self.of_starting_vms() + self.of_arrivals() + self.of_released();
+        Growth {
+            bound: self.most_growth(),
+            allowed,
+            within_bound: self.within_bound(),
+            in_use: self.growth_in_use(),
+            unclaimed: self.above_reserve - claimed - self.managed.above_configured,
+            cover: self.cover() - self.covered(),
+        }
+    }
+
     pub(super) fn tolerated(&self) -> Size {
+        self.tolerated_by_settings() + self.covered()
+    }
+
+    fn tolerated_by_settings(&self) -> Size {
         let doubtful = self.managed.unmeasured + self.of_released() + self.unconfirmed;
         doubtful + self.allowed_overcommit().min(self.managed.above_configured)
     }
 
-    /// The memory that the node would lack if all managed guests had their configured sizes.
+    /// The memory that the node would lack if all managed guests had their configured sizes, and the growth that they use.
     fn lack(&self) -> Size {
         let wanted = self.managed.below_configured - self.committed + self.managed.overshoot;
-        wanted - self.free() - self.tolerated() - self.managed.being_freed
+        wanted + self.growth_in_use()
+            - self.free()
+            - self.tolerated_by_settings()
+            - self.managed.being_freed
     }
 
     /// The part of that lack which is too large to tolerate; zero or less if the configured sizes count as fitting.
@@ -224,7 +287,7 @@ impl<'a> Terms<'a> {
         let lack = self.lack_beyond_slack();
         if self.is_swapping() {
             // The memory that a swapping node reports as free cannot be relied on.
-            self.usual_buffer() + (self.free() + self.tolerated()).max(Size::ZERO)
+            self.usual_buffer() + (self.free() + self.tolerated_by_settings()).max(Size::ZERO)
         } else if lack > Size::ZERO {
             lack.min(self.full_buffer().max(self.managed.overshoot)) + self.too_late()
         } else {

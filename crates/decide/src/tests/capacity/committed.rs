@@ -11,6 +11,7 @@ fn committed_memory_is_not_committed_twice() {
     let mut hungry = above_its_configured_size(vm(102));
     hungry.memory.need = memory_need(4000);
     let mut harness = Harness::with_vms([idle, hungry]);
+    harness.settings.host.memory_overcommit = RATIO_OF_ONE;
     harness.snapshot.host.memory_available = Reading::known(Mib::gib(14), NOW, Source::Proc);
     assert!(matches!(
         harness.reason(102, Resource::Memory),
@@ -23,6 +24,7 @@ fn committed_memory_is_not_committed_twice() {
 #[test]
 fn the_resources_of_a_running_change_are_not_committed_twice() {
     let mut harness = Harness::with_vms([vm(101), vm(102)]);
+    harness.settings.host.memory_overcommit = RATIO_OF_ONE;
     for (id, method, from, to) in [
         (
             101,

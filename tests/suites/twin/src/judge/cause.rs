@@ -19,6 +19,12 @@ fn is_above_size(vm: &Vm<'_>) -> bool {
         .is_some_and(|has| has > vm.configured_size + 256)
 }
 
+/// The memory that the node and the programs of its guests need now.
+pub(super) fn needs(world: &World<'_>) -> i64 {
+    let need = |vm: &Vm<'_>| vm.resident().min(vm.need() + QEMU);
+    OWN_USE + world.vms.iter().map(need).sum::<i64>()
+}
+
 /// Whether `vm` has more than its configured size, or can take more by `deflate-on-oom`.
 pub(super) fn may_be_killed(vm: &Vm<'_>) -> bool {
     let size = vm.configured_size;
@@ -44,8 +50,6 @@ impl Judge {
     pub(super) fn host_cause(&self, world: &World<'_>) -> HostCause {
         let now = world.now;
         let any = |applies: &dyn Fn(&Vm<'_>) -> bool| world.vms.iter().any(applies);
-        let need = |vm: &Vm<'_>| vm.resident().min(vm.need() + QEMU);
-        let needs: i64 = world.vms.iter().map(need).sum();
         let has_deflated = |vm: &Vm<'_>| {
             let qemu = vm.qemu.as_ref().filter(|qemu| qemu.deflates_on_oom);
             qemu.is_some_and(|qemu| qemu.used > qemu.target_size())
@@ -78,10 +82,7 @@ impl Judge {
                 self.has_agent && !any(&|vm| vm.qemu.is_some() && vm.is_managed()),
                 HostCause::NothingManaged,
             ),
-            (
-                OWN_USE + needs > world.day.memory,
-                HostCause::NeedsExceedNode,
-            ),
+            (needs(world) > world.day.memory, HostCause::NeedsExceedNode),
             (any(&has_deflated), HostCause::DeflateOnOom),
             (
                 world.day.sizes_fit && any(&is_above_size),

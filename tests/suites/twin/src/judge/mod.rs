@@ -38,6 +38,9 @@ const MEMORY_IS_HELD: u32 = 300;
 /// The seconds after a rise in which the memory of a guest does not count as idle.
 const PEAK_COUNTS: u32 = 3600;
 
+/// The seconds after a rise in which it explains a scale-up. One that follows a kill waits for ten minutes.
+const RISE_EXPLAINS: u32 = 660;
+
 /// The troubles in which the agent can return memory, but cannot reclaim any in time.
 const HINDRANCES: [Trouble; 5] = [
     Trouble::NoQuorum,
@@ -67,10 +70,12 @@ enum Loss {
 pub struct Rise {
     vm: u32,
     at: u32,
-    /// Whether the rise fits the largest size that the guest can get.
+    /// Whether the admin's range allows the rise, and the needs of all guests fit the node with it.
     pub is_possible: bool,
-    /// Whether it is possible only above the configured size of a VM without `deflate-on-oom`.
-    pub needs_ceiling: bool,
+    /// Whether it is possible, and needs more than the configured size.
+    pub is_above_size: bool,
+    /// Whether the running guest can reach that size: a container, or a VM with a high enough ceiling.
+    pub is_reachable: bool,
     /// Whether it needs memory that the agent had reclaimed.
     pub needs_return: bool,
     pub is_lost: bool,
@@ -280,15 +285,13 @@ impl Judge {
         } else {
             vm.configured_size
         };
-        let qemu = vm.qemu.as_ref();
-        let is_possible = peak <= qemu.map_or(maximum, |qemu| qemu.most().min(maximum));
+        let is_possible = peak <= maximum && cause::needs(world) + mib <= world.day.memory;
         self.findings.rises.push(Rise {
             vm: vm.guest.id,
             at: world.now,
             is_possible,
-            needs_ceiling: is_possible
-                && peak > vm.configured_size
-                && qemu.is_some_and(|qemu| !qemu.deflates_on_oom),
+            is_above_size: is_possible && peak > vm.configured_size,
+            is_reachable: vm.qemu.as_ref().is_none_or(|qemu| peak <= qemu.most()),
             needs_return: is_reclaimed && has < peak.min(vm.configured_size - 1),
             is_lost: false,
         });
@@ -383,8 +386,15 @@ impl Judge {
             self.shrunk.insert(id, now);
             return;
         }
-        let is_rise = |event: &Event| matches!(event.what, What::Rise { vm, .. } if vm == id);
-        let size = world.largest_size(world.vm(id)) as f64;
+        let size = world.largest_size(world.vm(id));
+        // The overhead of a ceiling comes back with the configured size, however long ago the rise was.
+        let is_overhead =
+            change.to.value() <= (size + restored::overhead_of_ceiling(size) + 64) as f64;
+        let is_rise = |event: &Event| {
+            matches!(event.what, What::Rise { vm, .. } if vm == id)
+                && (is_overhead || now <= event.end() + RISE_EXPLAINS)
+        };
+        let size = size as f64;
         let is_constant = |at: &u32| *at > world.stirred + SETTLED && now < END;
         if let Some(at) = self.shrunk.remove(&id).filter(is_constant) {
             let after = now - at;

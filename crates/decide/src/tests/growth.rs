@@ -1,0 +1,127 @@
+//! Tests of growth into the idle memory of other VMs.
+
+use super::memory_rule::set_priority;
+use super::when_needed::Node;
+use super::*;
+use vm_autoscale_model::Percent;
+
+const GIB: u64 = 1024;
+
+/// VM 101 of 8 GiB may grow to 24 GiB. With its neighbours of 16 and 24 GiB, it leaves 1 GiB of the node.
+fn just_fitting() -> Node {
+    let mut node = Node::with(&[8, 16, 24]);
+    for vm in node.harness.snapshot.vms.values_mut() {
+        vm.memory.configured = Mib::gib(24);
+        vm.memory.ceiling = Reading::known(Mib::gib(24), NOW, Source::Qemu);
+        vm.can.balloon = can(8, 24 * GIB).balloon;
+    }
+    let options = &mut node.harness.vm(101).configured_options;
+    (options.memory, options.balloon, options.shares) = (Mib::gib(24), Some(Mib::gib(8)), Some(0));
+    node.harness.profile().memory.max = Some(Mib::gib(24));
+    node.capacity = 49 * GIB;
+    node
+}
+
+/// Raises the need of the VM at `index` slowly to `need`. Returns whether the VM has always had that memory.
+fn rise(node: &mut Node, index: usize, need: u64) -> bool {
+    while node.needs[index] < need {
+        node.needs[index] += 128;
+        if node.needs[index] > node.sizes()[index] {
+            return false;
+        }
+        node.step();
+    }
+    true
+}
+
+#[test]
+fn a_guest_in_need_gets_memory_that_others_have_not_touched_and_nobody_is_reduced() {
+    let mut node = just_fitting();
+    node.touched = vec![u64::MAX, 4 * GIB, 4 * GIB];
+    assert!(rise(&mut node, 0, 13 * GIB));
+    assert_eq!(node.run(60), []);
+    assert_eq!(node.sizes()[1..], [16 * GIB, 24 * GIB]);
+}
+
+#[test]
+fn idle_caches_are_reclaimed_during_the_rise_and_go_back_after_it() {
+    let mut node = just_fitting();
+    assert_eq!(node.run(60), []);
+    assert!(rise(&mut node, 0, 13 * GIB));
+    node.run(10);
+    assert_eq!(node.run(120), []);
+    let sizes = node.sizes();
+    assert!(sizes.iter().sum::<u64>() <= node.capacity, "{sizes:?}");
+    node.needs[0] = GIB;
+    node.run(30);
+    assert_eq!(node.sizes()[1..], [16 * GIB, 24 * GIB]);
+}
+
+#[test]
+fn a_neighbour_keeps_half_of_its_size_and_its_peak() {
+    let mut node = just_fitting();
+    node.needs[2] = 21 * GIB;
+    node.run(5);
+    node.needs[2] = GIB;
+    node.run(15);
+    assert!(!rise(&mut node, 0, 20 * GIB));
+    node.run(5);
+    let sizes = node.sizes();
+    assert!(
+        sizes[0] > 13 * GIB && sizes[1] >= 8 * GIB && sizes[2] == 24 * GIB,
+        "{sizes:?}"
+    );
+}
+
+#[test]
+fn the_sizes_and_the_growth_stay_within_the_bound() {
+    let mut node = just_fitting();
+    assert!(!rise(&mut node, 0, 23 * GIB));
+    let growth = node.sizes()[0] - 8 * GIB;
+    assert!(
+        (10 * GIB..=49 * GIB * 6 / 5 - 48 * GIB).contains(&growth),
+        "{growth}"
+    );
+}
+
+#[test]
+fn nothing_is_reclaimed_for_a_lower_priority_or_against_a_written_limit() {
+    let cases: [fn(&mut Node); 3] = [
+        |node| set_priority(node, 101, 1),
+        |node| node.harness.settings.host.memory_overcommit = RATIO_OF_ONE,
+        |node| {
+            let host = &mut node.harness.settings.host;
+            (host.max_memory, host.is_max_memory_written) = (Percent::whole(90), true);
+        },
+    ];
+    for arrange in cases {
+        let mut node = just_fitting();
+        arrange(&mut node);
+        assert!(!rise(&mut node, 0, 13 * GIB));
+        node.run(5);
+        assert_eq!(node.sizes()[1..], [16 * GIB, 24 * GIB]);
+    }
+}
+
+#[test]
+fn neighbours_that_need_their_configured_sizes_get_them_from_the_grown_guest() {
+    let mut node = just_fitting();
+    assert!(rise(&mut node, 0, 13 * GIB));
+    assert!(rise(&mut node, 1, 15 * GIB) && rise(&mut node, 2, 23 * GIB));
+    assert!(node.sizes()[0] < 11 * GIB, "{:?}", node.sizes());
+}
+
+#[test]
+fn the_account_has_the_growth_that_the_node_can_back() {
+    let short_range = |mut node: Node| {
+        let ranges = node.step().account.unwrap().short_ranges;
+        ranges.get(&101.try_into().unwrap()).map(|mib| mib.0)
+    };
+    assert_eq!(short_range(just_fitting()), Some(10_752));
+    let mut node = just_fitting();
+    set_priority(&mut node, 101, 1);
+    assert_eq!(short_range(node), Some(0));
+    let mut node = just_fitting();
+    node.harness.profile().memory.max = Some(Mib::gib(16));
+    assert_eq!(short_range(node), None);
+}
