@@ -261,7 +261,7 @@ fn lines(resource: Resource, trend: &Trend) -> Vec<(&'static str, String)> {
                 ": a busy day needs the maximum from {} on",
                 at.to_string().chars().take(10).collect::<String>()
             ),
-            (None, Some(_)) => ": not reached within a year".to_owned(),
+            (None, Some(_)) => ": a busy day does not need it within a year".to_owned(),
             (None, None) => String::new(),
         };
         lines.push(("maximum", format!("{}{when}", amount(max))));
@@ -325,6 +325,9 @@ mod tests {
             lines(Resource::Cpu, &trend)[1].1.clone()
         };
         assert_eq!(maximum(None), "8 cores");
-        assert_eq!(maximum(Some(0.1)), "8 cores: not reached within a year");
+        assert_eq!(
+            maximum(Some(0.1)),
+            "8 cores: a busy day does not need it within a year"
+        );
     }
 }

@@ -118,13 +118,7 @@ impl Trends {
             (&mut self.cpu, &guest.cpu),
             (&mut self.memory, &guest.memory),
         ] {
-            let size = if need.fits_grown() {
-                need.least
-                    .map(|least| need.configured.map_or(least, |own| own.max(least)))
-            } else {
-                need.size
-            };
-            if let Some((fixed, size)) = trend.fixed_size.as_mut().zip(size) {
+            if let Some((fixed, size)) = trend.fixed_size.as_mut().zip(need.size) {
                 fixed.for_95_percent = fixed.for_95_percent.min(size);
                 fixed.for_99_percent = fixed.for_99_percent.min(size);
                 (fixed.for_all, fixed.at_least) = (size, need.is_starved());

@@ -169,12 +169,15 @@ pub struct ResourceNeed {
     pub ceiling_is_pending: bool,
     /// The present need.
     pub now: Option<f64>,
+    /// The memory that the guest occupies on its node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub occupied: Option<f64>,
     /// The CPU of the busiest minute, or the highest reading of the memory.
     pub peak: Option<f64>,
     /// The peak from before the last 30 days, if it is higher than all later ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub earlier_peak: Option<EarlierPeak>,
-    /// The recommended size. A guest that fits keeps its present size, and a VM at least half of its memory.
+    /// The recommended size. A guest whose peak fits its configured size keeps that size, and a VM at least half of its memory.
     pub size: Option<f64>,
     /// The size that `rightsize` would set: `size`, if it is worth a change and there is enough data.
     #[serde(default)]
@@ -385,11 +388,12 @@ impl GuestNeed {
         }
     }
 
-    /// The memory above the recommended size.
+    /// The memory above the recommended size. What the agent has added does not count, because it goes back without a resize.
     pub fn excess(&self) -> Mib {
         let both = self.memory.has.zip(self.memory.size);
         both.map_or(Mib::ZERO, |(has, size)| {
-            Mib::from_f64((has - size).max(0.0))
+            let lasting = has.min(self.memory.configured.unwrap_or(has));
+            Mib::from_f64((lasting - size).max(0.0))
         })
     }
 }

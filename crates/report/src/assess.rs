@@ -183,6 +183,13 @@ impl Assessor {
         if excluded {
             (cpu, memory) = (without_advice(cpu), without_advice(memory));
         }
+        let occupied = match config.is_pinned() {
+            true => Some(config.memory),
+            false => reading.occupied,
+        };
+        memory.occupied = occupied
+            .filter(|_| reading.power != Power::Stopped)
+            .map(Mib::as_f64);
         memory.overhead = self
             .facts
             .overheads
@@ -192,8 +199,9 @@ impl Assessor {
             let next = config.next();
             cpu.ceiling_is_pending =
                 next.max_vcpus() > config.max_vcpus() && next.plugged_vcpus() < next.max_vcpus();
-            memory.ceiling_is_pending =
-                next.memory > config.memory && next.memory_given() < next.memory;
+            memory.ceiling_is_pending = (next.memory > config.memory
+                && next.memory_given() < next.memory)
+                || next.configured_options().virtio_mem > config.configured_options().virtio_mem;
         }
 
         let pending = config
@@ -218,7 +226,7 @@ impl Assessor {
             rightsized,
             next: Vec::new(),
         };
-        guest.freed_mib = freed(&guest, reading, &config);
+        guest.freed_mib = freed(&guest);
         if shrinks_live(&guest, &config) {
             guest.freed_live_mib = guest.freed_mib;
         }
@@ -289,13 +297,10 @@ fn verdict(cpu: &ResourceNeed, memory: &ResourceNeed) -> SizeVerdict {
 }
 
 /// A smaller size frees only memory that the guest occupies.
-fn freed(guest: &GuestNeed, reading: &GuestReading, config: &VmConfig) -> Mib {
-    let occupied = if config.is_pinned() {
-        Some(config.memory)
-    } else {
-        reading.occupied
-    };
-    let both = occupied.zip(guest.memory.size.map(Mib::from_f64));
+fn freed(guest: &GuestNeed) -> Mib {
+    let [occupied, size] =
+        [guest.memory.occupied, guest.memory.size].map(|it| it.map(Mib::from_f64));
+    let both = occupied.zip(size);
     both.map_or(Mib::ZERO, |(occupied, size)| {
         occupied.saturating_sub(size).min(guest.excess())
     })

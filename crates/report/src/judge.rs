@@ -168,22 +168,27 @@ impl Observed<'_> {
         let Sizes { has, own, .. } = self.sizes;
         let is_memory = self.resource == Resource::Memory;
         let after_cut = self.after_one_cut(least);
+        // What the agent has added or reclaimed can change within seconds, so it has no part in a fixed size.
+        let fixed = if is_memory { own } else { has.min(own) };
+        let was_too_small = match self.resource {
+            Resource::Memory => peak > fixed * TIGHT,
+            Resource::Cpu => peak * TIGHT > fixed || (self.managed && peak > fixed),
+        };
         let (verdict, size) = if is_starved {
             (SizeVerdict::Starved, least.max(has).max(own))
         } else if is_memory && !self.is_container() && self.is_much_smaller(after_cut) {
             (SizeVerdict::Oversized, after_cut)
         } else if self.is_idle() {
-            (SizeVerdict::Idle, has)
-        } else if peak * TIGHT > has || (is_memory && peak > has * TIGHT) {
-            // The guest was nearly full at its peak, or larger than now, for example by the agent.
-            (SizeVerdict::Fits, least.max(has))
-        } else if is_memory {
-            (SizeVerdict::Fits, has.max(least.min(own)))
+            (SizeVerdict::Idle, fixed)
+        } else if was_too_small {
+            (SizeVerdict::Fits, least.max(fixed))
         } else {
-            (SizeVerdict::Fits, has)
+            (SizeVerdict::Fits, fixed)
         };
         match self.sizes.minimum {
-            Some(minimum) if size > has.max(own) => (verdict, size.max(self.fitting(minimum))),
+            Some(minimum) if size > own || (self.managed && minimum > own) => {
+                (verdict, size.max(self.fitting(minimum)))
+            }
             // A container occupies only what it uses, so a lower limit frees nothing. It can still end a rare job, take the
             // cache of a database, or shrink a heap.
             _ if is_memory && self.is_container() => (verdict, size.max(own)),

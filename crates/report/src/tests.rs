@@ -11,6 +11,7 @@ use super::assess::Assessor;
 use super::node::NodeFacts;
 use super::past::Past;
 use vm_autoscale_history::{DailyPeak, NeedSpan};
+use vm_autoscale_model::failover::{MoreGuests, NodeMemory};
 use vm_autoscale_model::report::SizeVerdict::{Fits, Idle, Oversized, Starved, Unknown};
 use vm_autoscale_model::report::{
     DaysOfData, GuestNeed, NeedReport, NoAdvice, PressureEvent, Rightsized,
@@ -398,4 +399,75 @@ fn an_idle_guest_with_too_much_memory_is_counted_and_shown_as_oversized() {
     assert_eq!(super::words::counts(&report), "1 oversized, 1 idle");
     let page = super::page(&report).unwrap();
     assert!(page.contains(r#"<b class="oversized">oversized (idle)</b>"#));
+}
+
+/// A managed guest of 2 cores and 4 GiB that has needed `peak` once, and now `has` and `needs` this much.
+fn after_a_rise(options: &str, peak: u64, has: u64, needs: u64) -> GuestNeed {
+    let configured = VmConfig::parse(&format!("cores: 2\nmemory: 4096\n{options}"));
+    let mut case = case(&format!("cores: 2\nmemory: 4096\n{options}"), 0.5, 2400);
+    case.configured = Some(configured.configured_options());
+    (case.memory[9].peak, case.memory[9].has) = (peak as f64, 8192.0);
+    case.reading.memory = Some(Mib(has));
+    case.reading.memory_need = Ok(Mib(needs));
+    case.reading.occupied = Some(Mib(needs));
+    case.assess()
+}
+
+#[test]
+fn the_recommended_size_follows_the_peak_and_not_what_the_guest_has_now() {
+    for (options, peak, size) in [
+        ("ostype: l26\n", 5300, 7680.0),
+        ("ostype: l26\n", 3000, 4096.0),
+        ("rootfs: local:1\n", 5300, 7424.0),
+    ] {
+        for has in [3072, 4096, 6338, 8192] {
+            let guest = after_a_rise(options, peak, has, 2400);
+            assert_eq!(
+                (guest.memory.verdict, guest.memory.size, guest.excess()),
+                (Fits, Some(size), Mib::ZERO),
+                "{options} with {has} MiB"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_guest_with_added_cores_gets_a_size_above_its_peak() {
+    for (peak, size) in [(1.5, 2.0), (2.1, 5.0)] {
+        for has in [2, 8] {
+            let mut case = case("cores: 8\nvcpus: 2\nmemory: 8192\n", 0.5, 5000);
+            case.configured = case
+                .reading
+                .guest
+                .config
+                .as_ref()
+                .ok()
+                .map(|it| it.configured_options());
+            (case.cpu[9].peak, case.cpu[9].has) = (peak, 8.0);
+            case.reading.cores = Some(Cores::whole(has));
+            assert_eq!(case.assess().cpu.size, Some(size), "{peak} of {has} cores");
+        }
+    }
+}
+
+#[test]
+fn a_passing_rise_does_not_change_how_many_more_guests_fit() {
+    // With the larger own use of the node, its available memory decides.
+    for (own_use, count) in [(0, 6), (20_480, 4)] {
+        for (has, needs) in [(4096, 800), (6338, 5300), (8192, 5300), (8192, 800)] {
+            let guest = after_a_rise("ostype: l26\n", 5300, has, needs);
+            let node = NodeMemory {
+                node: guest.node.clone(),
+                total: Mib::gib(64),
+                available: Mib(65_536 - own_use - needs),
+            };
+            let report = NeedReport::new(quarter(WEEK), guest.node.clone(), vec![guest]);
+            let more = MoreGuests::at_sufficient_sizes(&[&report], &[node], None).unwrap();
+            assert_eq!(
+                (more.count, more.each_mib),
+                (count, Mib(7680)),
+                "{needs} of {has} MiB"
+            );
+        }
+    }
 }

@@ -11,14 +11,14 @@ use vm_autoscale_history::Recorder;
 use vm_autoscale_host::Job;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::report::{GuestNeed, NeedReport, PressureKind, SizeVerdict};
-use vm_autoscale_model::{MemoryAccount, Moment, Power, Resource, Settings, Snapshot, VmId};
+use vm_autoscale_model::{
+    MemoryAccount, Moment, Power, Resource, Settings, Snapshot, VmId, sufficient_size,
+};
 use vm_autoscale_observe::{GuestReading, LocalGuest, Survey};
 use vm_autoscale_pve::VmConfig;
 
 /// The time between two assessments of all guests. Each reads a month of every guest.
 const ALL_EVERY: Duration = Duration::from_secs(3600);
-/// A need above this multiple of the known peak can change the recommended size.
-const NEW_PEAK: f64 = 1.05;
 
 /// What the daemon knew about a guest at its last assessment.
 #[derive(Debug)]
@@ -86,7 +86,8 @@ impl Verdicts {
         }
     }
 
-    /// Takes the `readings` of a survey. Once a minute, which `ends_minute` tells, the guests that are under pressure become due.
+    /// Takes the `readings` of a survey. Once a minute, which `ends_minute` tells, the guests that are under pressure or grown
+    /// become due.
     pub(crate) fn follow_survey(
         &mut self,
         readings: Vec<GuestReading>,
@@ -119,9 +120,17 @@ impl Verdicts {
                     .map(|need| need.need),
             };
             let peak = guest.memory.peak.unwrap_or(0.0);
-            let has_new_peak = need.is_some_and(|need| need.as_f64() > peak * NEW_PEAK);
+            let size_for =
+                |peak| sufficient_size(guest.kind, Resource::Memory.amount(peak)).value();
+            let has_new_peak = need.is_some_and(|need| {
+                guest.memory.peak.is_none() || size_for(need.as_f64()) > size_for(peak)
+            });
+            // The peak of a rise can lie between two surveys, and that of the CPU is known only after its minute.
+            let is_grown = guest.cpu.is_grown() || guest.memory.is_grown();
             let is_full = (self.readings.get(&guest.vmid)).is_some_and(GuestReading::is_cpu_full);
-            if has_new_peak || (ends_minute && (is_full || guest.verdict == SizeVerdict::Starved)) {
+            if has_new_peak
+                || (ends_minute && (is_full || is_grown || guest.verdict == SizeVerdict::Starved))
+            {
                 self.due.insert(guest.vmid);
             }
         }

@@ -121,7 +121,9 @@ pub fn day(at: Moment) -> String {
 /// Whether the peak was just below the present size.
 fn is_tight(need: &ResourceNeed) -> bool {
     let both = need.peak.zip(need.has);
-    need.earlier_peak.is_none() && both.is_some_and(|(peak, has)| has * TIGHT < peak && peak <= has)
+    need.earlier_peak.is_none()
+        && !need.is_grown()
+        && both.is_some_and(|(peak, has)| has * TIGHT < peak && peak <= has)
 }
 
 /// How much of the excess memory the node would get back, and how.
@@ -200,10 +202,14 @@ pub fn reasons(resource: Resource, need: &ResourceNeed) -> Vec<String> {
                     "recommended: {}, because one step removes at most half",
                     amount(size)
                 )),
-                _ if need.fits_grown() => need.configured.map(|size| {
+                _ if size != has && need.configured == Some(size) => {
+                    Some(format!("recommended: its configured {}", amount(size)))
+                }
+                _ if need.is_grown() => need.configured.map(|configured| {
                     format!(
-                        "the agent has grown it from its configured {}",
-                        amount(size)
+                        "recommended as a fixed size: {}; the agent has grown it from {}",
+                        amount(size),
+                        amount(configured)
                     )
                 }),
                 _ if size != has => Some(format!("recommended: {}, with headroom", amount(size))),

@@ -238,9 +238,9 @@ fn shortened(name: &str, width: usize) -> String {
     start.iter().chain(&['…']).chain(end).collect()
 }
 
-/// Whether the size is another one than the present, and waits for more data.
+/// Whether the size is neither the present nor the configured one, and waits for more data.
 fn is_estimate(need: &ResourceNeed) -> bool {
-    need.provisional && need.size != need.has && need.advised.is_none()
+    need.provisional && ![need.has, need.configured].contains(&need.size) && need.advised.is_none()
 }
 
 /// The current size, the peak and the recommended size.
@@ -261,7 +261,6 @@ fn sizes(guest: &GuestNeed, resource: Resource) -> Vec<String> {
     let (mark, size) = match resized.filter(|it| it.pending && need.advised.is_none()) {
         Some(pending) => ("pending ", Some(pending.to)),
         None if is_estimate(need) => ("~", need.size),
-        None if need.fits_grown() => ("", need.configured),
         None => ("", need.size),
     };
     vec![

@@ -31,6 +31,15 @@ fn a_stock_vm_grows_and_returns_and_only_its_args_change() {
     daemon.eventually("the screens count the plugged memory", |state| {
         state["vms"][0]["memory"]["allocation"].as_f64() > Some(7000.0)
     });
+    eventually("the screens name one size above the peak", || {
+        let json = |words: [&str; 2]| {
+            node.agent(words.into_iter().chain(["--output-format", "json"]))
+                .json()
+        };
+        let size = json(["report", "101"])["guests"][0]["memory"]["size"].clone();
+        size.as_f64() > Some(7000.0)
+            && json(["trends", "101"])["memory"]["fixed_size"]["for_all"] == size
+    });
     node.fall();
     eventually("the memory is unplugged", || node.vm(101).plugged_mib < 64);
     assert_eq!((options(&node), node.vm(101).balloon_mib), (prepared, 4096));

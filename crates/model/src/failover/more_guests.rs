@@ -78,7 +78,9 @@ impl MoreGuests {
         let on_node = |memory: &NodeMemory| {
             let here = || guests().filter(|guest| guest.node == memory.node);
             let unpromised = memory.total.saturating_sub(here().map(sufficient).sum());
-            let free = memory.available + here().map(|guest| guest.freed_mib).sum();
+            let (now, then): (Vec<_>, Vec<_>) = here().map(occupied_now_and_then).unzip();
+            let free =
+                (memory.available + now.into_iter().sum()).saturating_sub(then.into_iter().sum());
             let capacity = unpromised.min(free).as_f64() - KEPT_FREE * memory.total.as_f64();
             let most = spare.map_or(usize::MAX, |spare| {
                 let same = spare.nodes.iter().find(|it| it.node == memory.node);
@@ -129,4 +131,17 @@ fn sufficient(guest: &GuestNeed) -> Mib {
     size.map_or(Mib::ZERO, |size| {
         Mib::from_f64(size.min(at_peak.unwrap_or(size)))
     })
+}
+
+/// The memory that a guest occupies now, and at its recommended size. There it counts with at least its peak, so that a rise
+/// to that peak changes nothing.
+fn occupied_now_and_then(guest: &GuestNeed) -> (Mib, Mib) {
+    let memory = &guest.memory;
+    let Some((occupied, has)) = memory.occupied.zip(memory.has) else {
+        return (guest.freed_mib, Mib::ZERO);
+    };
+    // No resize frees the memory of QEMU itself.
+    let now = Mib::from_f64(occupied.min(has));
+    let peak = memory.peak.map_or(Mib::ZERO, Mib::from_f64);
+    (now, now.max(peak).min(sufficient(guest)))
 }

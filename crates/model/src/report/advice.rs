@@ -96,12 +96,9 @@ impl ResourceNeed {
         self.verdict == SizeVerdict::Starved
     }
 
-    /// Whether the agent has grown the guest, and `size` is only what the guest has now.
-    pub fn fits_grown(&self) -> bool {
-        !self.is_starved()
-            && self.size == self.has
-            && self.configured.is_some()
-            && self.has > self.configured
+    /// Whether the guest has more than its configured size.
+    pub fn is_grown(&self) -> bool {
+        self.configured.is_some() && self.has > self.configured
     }
 
     /// `size` for a screen, which shows the configured size without its overhead.
