@@ -14,10 +14,10 @@ use tokio::time::Instant;
 use super::next_start::{is_free, state_of};
 use super::{Context, Daemon, assess, prepare, queue};
 use vm_autoscale_host::pools;
-use vm_autoscale_model::present::stays_released;
+use vm_autoscale_model::present::{overridden_by_manage, stays_released};
 use vm_autoscale_model::{
     CapabilityCause, ConfiguredOptions, FailedPlug, Gap, GuestKind, LastBoot, MemoryAccount, Power,
-    Reason, Resource, ScalingRange, Settings, Snapshot, UserLimits, VmId, VmView,
+    Reason, Resource, ScalingRange, Selection, Settings, Snapshot, UserLimits, VmId, VmView,
 };
 use vm_autoscale_plans::{Assessment, Due, Prepare};
 use vm_autoscale_pve::VmConfig;
@@ -130,8 +130,9 @@ pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
     let earlier = ranges.settings.replace(Arc::clone(&context.settings));
     if earlier
         .as_ref()
-        .is_some_and(|earlier| !Arc::ptr_eq(earlier, &context.settings))
+        .is_none_or(|earlier| !Arc::ptr_eq(earlier, &context.settings))
     {
+        warn_of_overrides(daemon, snapshot, earlier.as_deref(), &context.settings);
         ranges
             .guests
             .values_mut()
@@ -364,6 +365,35 @@ fn log(kind: GuestKind, vm: VmId, ranges: &[&ScalingRange]) {
         _ => ranges
             .iter()
             .for_each(|range| write(range.needs_attention, &range.text)),
+    }
+}
+
+/// Warns about each guest whose limits from `manage` override the new `settings`. An exception to a profile is what `manage` is
+/// for, so a guest without a section counts only if these values differ from the `earlier` ones.
+fn warn_of_overrides(
+    daemon: &dyn Daemon,
+    snapshot: &Snapshot,
+    earlier: Option<&Settings>,
+    settings: &Settings,
+) {
+    let guests = daemon.guests();
+    for (vm, limits) in snapshot
+        .limits
+        .iter()
+        .filter(|(vm, _)| guests.is_here(**vm))
+    {
+        let overridden = |settings: &Settings| match settings.selection(&guests.candidate(*vm)?) {
+            Selection::Managed(own) => Some(limits.admin.overridden(own)),
+            _ => None,
+        };
+        let Some(values) = overridden(settings).filter(|values| !values.is_empty()) else {
+            continue;
+        };
+        if settings.vms.contains_key(vm) || earlier.is_some_and(|it| overridden(it) != Some(values))
+        {
+            let line = overridden_by_manage(*vm, limits.admin, values);
+            tracing::warn!(VMID = vm.get(), "{} {vm} {line}", daemon.kind_of(*vm));
+        }
     }
 }
 

@@ -193,6 +193,36 @@ impl AdminLimits {
             .filter(|it| it.min.or(it.max).is_some());
     }
 
+    /// Those values of `own` that these limits replace by other ones.
+    pub fn overridden(&self, own: &VmSettings) -> Self {
+        fn replaced<T: Copy + PartialEq>(
+            limits: Option<RequestedLimits<T>>,
+            min: Option<T>,
+            max: Option<T>,
+        ) -> Option<RequestedLimits<T>> {
+            let limits = limits?;
+            let min = min.filter(|min| limits.min.is_some_and(|new| new != *min));
+            let max = max.filter(|max| limits.max.is_some_and(|new| new != *max));
+            min.or(max).map(|_| RequestedLimits { min, max })
+        }
+        let (relative, method) = (&own.relative, own.cpu.method);
+        Self {
+            cpu: replaced(
+                self.cpu,
+                Bound::join(own.cpu.min, relative.cpu_min),
+                Bound::join(own.cpu.max, relative.cpu_max),
+            ),
+            memory: replaced(
+                self.memory,
+                Bound::join(own.memory.min, relative.memory_min),
+                Bound::join(own.memory.max, relative.memory_max),
+            ),
+            cpu_method: (self.cpu_method)
+                .filter(|new| *new != method && method != CpuMethod::Auto)
+                .map(|_| method),
+        }
+    }
+
     pub(super) fn apply(&self, own: &mut VmSettings) {
         own.cpu.method = self.cpu_method.unwrap_or(own.cpu.method);
         if let Some(min) = self.cpu.and_then(|cpu| cpu.min) {

@@ -1,7 +1,7 @@
 //! The line about the range of one resource.
 
 use super::vcpus::{ADD_UDEV_RULE, cpu_limit_offer};
-use crate::{AmbiguousLimit, Gap, Resource, ScalingRange, VmId};
+use crate::{AdminLimits, AmbiguousLimit, Gap, Resource, ScalingRange, VmId};
 
 impl ScalingRange {
     /// The line for the guest `vm`, which continues its name: "memory can reach 2 of the 16 GiB that you allow. Run …"
@@ -159,6 +159,20 @@ impl ScalingRange {
 pub fn stays_released(vm: VmId) -> String {
     format!(
         "keeps its size although `select.vms` has it, because it was released. Run `vm-autoscale manage {vm}` to scale it again."
+    )
+}
+
+/// The line for a guest whose `limits` from `manage` replace the values `overridden` of the configuration, which continues its name.
+pub fn overridden_by_manage(vm: VmId, limits: AdminLimits, overridden: AdminLimits) -> String {
+    let flags = [
+        overridden.cpu.map(|_| " --cpu .."),
+        overridden.cpu_method.map(|_| " --cpu-method auto"),
+        overridden.memory.map(|_| " --memory .."),
+    ];
+    format!(
+        "has limits from `manage` ({limits}), which override {overridden} in the configuration. Run `vm-autoscale manage {vm}{}` \
+         to let the configuration apply.",
+        String::from_iter(flags.into_iter().flatten())
     )
 }
 

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use super::{await_line, await_ticks, large_node, qm, run, start};
+use super::{await_line, await_ticks, large_node, qm, reload, run, start};
 use crate::support::container::Ct;
 use crate::support::{Node, Vm, eventually};
 
@@ -183,5 +183,30 @@ fn a_maximum_below_the_size_gets_a_warning_and_below_the_need_a_question() {
     assert!(
         text.contains("Warning: memory has a maximum of 8 GiB, below the configured 16 GiB"),
         "{text}"
+    );
+}
+
+#[test]
+fn a_reload_warns_of_limits_from_manage_that_override_the_file() {
+    let node = large_node([Vm::stock(101), Vm::stock(102)]);
+    let profile = "profiles: {default: {memory: {max: 150%}}}\n";
+    let daemon = start(&node, profile);
+    run(&node, "manage 101 102 --max-cpu 400% --max-memory 200%").succeeded();
+    await_ticks(&daemon);
+    let file = format!("{profile}vms: {{101: {{cpu: {{max: 4}}, memory: {{max: 200%}}}}}}");
+    reload(&node, &daemon, &file);
+    daemon.says(
+        "WARN VM 101 has limits from `manage` (cpu.max 400%, memory.max 200%), which override cpu.max 4 cores in the configuration. \
+         Run `vm-autoscale manage 101 --cpu ..`",
+    );
+    run(&node, "manage 101 --cpu ..").succeeded();
+    await_ticks(&daemon);
+    reload(&node, &daemon, &file.replace("150%", "120%"));
+    daemon.says("VM 102 has limits from `manage` (cpu.max 400%, memory.max 200%), which override memory.max 120%");
+    assert_eq!(
+        daemon.log().matches("which override").count(),
+        2,
+        "{}",
+        daemon.log()
     );
 }
