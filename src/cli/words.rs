@@ -110,6 +110,9 @@ pub(super) fn acts_when(vm: &VmState, state: &ResourceState, now: Moment) -> Str
     if state.target.is_some() {
         return CHANGE_IN_PROGRESS.to_owned();
     }
+    if let Some(step) = vm.missing_step(state.resource) {
+        return step;
+    }
     let rule = state
         .outlook
         .as_ref()

@@ -96,6 +96,9 @@ impl Ranges {
         for vm in &mut state.vms {
             if let Some(guest) = self.guests.get(&vm.vmid) {
                 vm.ranges = Arc::clone(&guest.ranges);
+                let [cpu, memory] = Resource::ALL.map(|resource| vm.missing_step(resource));
+                vm.cpu.acts_when = cpu.or(vm.cpu.acts_when.take());
+                vm.memory.acts_when = memory.or(vm.memory.acts_when.take());
             }
         }
     }

@@ -291,6 +291,13 @@ impl VmState {
         })
     }
 
+    /// The step for which `resource` waits, if its range knows one. See [`ScalingRange::acts_when`].
+    pub fn missing_step(&self, resource: Resource) -> Option<String> {
+        let range = self.ranges.iter().find(|it| it.resource == resource)?;
+        let step = range.acts_when(&self.resource(resource).reason, self.vmid);
+        step.filter(|_| self.kind == GuestKind::Qemu)
+    }
+
     /// The state of the VM's CPU or memory.
     pub fn resource(&self, resource: Resource) -> &ResourceState {
         match resource {

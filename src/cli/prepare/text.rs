@@ -322,10 +322,14 @@ fn additions(args: &Args, guests: &[Prepared]) -> String {
         if !args.terraform && !is_due {
             continue;
         }
-        if guest.kind == GuestKind::Qemu {
-            let vm = guest.vmid;
+        let (vm, is_unprepared) = (guest.vmid, guest.has_changes() && !guest.done);
+        if guest.kind == GuestKind::Qemu && (is_unprepared || waits(guest)) {
+            let prepare = match is_unprepared {
+                true => format!("`vm-autoscale prepare {vm} --yes`, "),
+                false => String::new(),
+            };
             text += &format!(
-                "\n# In this order: `vm-autoscale prepare {vm} --yes`, `qm reboot {vm}`, and only then\n\
+                "\n# In this order: {prepare}`qm reboot {vm}`, and only then\n\
                  # apply these lines. An earlier apply gives the VM all cores and no more memory.\n"
             );
         }

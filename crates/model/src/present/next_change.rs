@@ -268,6 +268,6 @@ fn next_shrink(guest: &str, next: &NextShrink, now: Moment) -> String {
             )
         }
         Some(peak) => format!("{shrinks}, when the peak of {peak} has passed"),
-        None => format!("{shrinks}, when it has needed less for long enough"),
+        None => shrinks,
     }
 }

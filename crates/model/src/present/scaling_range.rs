@@ -1,7 +1,7 @@
 //! The line about the range of one resource.
 
 use super::vcpus::{ADD_UDEV_RULE, cpu_limit_offer};
-use crate::{AdminLimits, AmbiguousLimit, Gap, Resource, ScalingRange, VmId};
+use crate::{AdminLimits, AmbiguousLimit, FixedBy, Gap, Reason, Resource, ScalingRange, VmId};
 
 impl ScalingRange {
     /// The line for the guest `vm`, which continues its name: "memory can reach 2 of the 16 GiB that you allow. Run …"
@@ -97,6 +97,34 @@ impl ScalingRange {
             Gap::Blocked { why } => format!("{reach}: {why}."),
             Gap::Unknown { why } => format!("the range of {resource} is not known yet: {why}."),
         }
+    }
+
+    /// The end of the sentence "Acts when …" if the decision has this `reason`, and a preparation or its power cycle is missing. The
+    /// decision does not know which of these steps are done.
+    pub fn acts_when(&self, reason: &Reason, vm: VmId) -> Option<String> {
+        let is_stuck = matches!(
+            reason,
+            Reason::AtCeiling { .. }
+                | Reason::AtMax {
+                    is_ceiling: true,
+                    ..
+                }
+                | Reason::NoMethod { .. }
+                | Reason::Fixed {
+                    why: FixedBy::OneCore
+                }
+        );
+        let first = match self.gap.as_ref().filter(|_| is_stuck)? {
+            Gap::PowerCycle { .. } => String::new(),
+            Gap::PreparationDue => "the agent has prepared the VM, and ".to_owned(),
+            Gap::NotPrepared { .. } | Gap::PreparationReverted => {
+                format!("you have run `vm-autoscale manage {vm} --prepare`, and ")
+            }
+            _ => return None,
+        };
+        Some(format!(
+            "{first}a power cycle (`qm reboot {vm}`) has applied the pending options"
+        ))
     }
 
     /// The lines of both resources as one. It names a power cycle only once.

@@ -20,7 +20,8 @@ pub fn cpu_limit_offer(vm: VmId) -> String {
 pub fn offline_vcpus(vm: VmId) -> String {
     format!(
         "the guest leaves new vCPUs offline, so it keeps its configured number; the agent tries again later. Run this in the guest: \
-         `{ADD_UDEV_RULE}`. Alternatively, {}",
+         `{ADD_UDEV_RULE}`. If the guest lacks qemu-guest-agent, installing it also helps a prepared VM with `agent: 1`. \
+         Alternatively, {}",
         cpu_limit_offer(vm)
     )
 }

@@ -210,3 +210,36 @@ fn a_reload_warns_of_limits_from_manage_that_override_the_file() {
         daemon.log()
     );
 }
+
+#[test]
+fn advice_names_only_the_steps_that_are_missing() {
+    let node = large_node([Vm::stock(101).memory(4096).uses_memory(3500.0)]);
+    let daemon = start(
+        &node,
+        "{select: {vms: [101]}, vms: {101: {cpu: {max: 200%}, memory: {max: 200%}}}}",
+    );
+    let acts_when = |text: &str| {
+        daemon.eventually(text, |state| {
+            (state["vms"][0]["memory"]["acts_when"].as_str()).is_some_and(|it| it.starts_with(text))
+        });
+    };
+    let terraform = || run(&node, "prepare 101 --terraform").stdout;
+    acts_when("you have run `vm-autoscale manage 101 --prepare`, and a power cycle");
+    assert!(terraform().contains("order: `vm-autoscale prepare 101 --yes`, `qm reboot 101`"));
+
+    run(&node, "manage 101 --prepare");
+    acts_when("a power cycle (`qm reboot 101`)");
+    assert!(
+        run(&node, "explain 101")
+            .stdout
+            .contains("acts when  a power cycle")
+    );
+    assert!(terraform().contains("order: `qm reboot 101`"));
+    let report = run(&node, "report 101 --output-format json").json();
+    assert_eq!(report["guests"][0]["memory"]["ceiling_is_pending"], true);
+    daemon.says("; waits for a power cycle (`qm reboot 101`)");
+
+    qm(&node, "reboot 101");
+    await_line(&daemon, 101, "memory can reach the 8 GiB");
+    assert!(!terraform().contains("In this order"));
+}
