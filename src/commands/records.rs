@@ -4,8 +4,8 @@ use super::Daemon;
 use vm_autoscale_api::{ApiProblem, CommandResult, ProblemCode, Request};
 use vm_autoscale_model::present::detail;
 use vm_autoscale_model::{
-    Actor, Command, CommandOutcome, CommandRecord, EventKind, Outcome, REASON_MAX, Resource,
-    sanitize,
+    Actor, Command, CommandOutcome, CommandRecord, EventKind, GuestKind, Outcome, Prepared,
+    REASON_MAX, Resource, sanitize,
 };
 
 /// The largest length of the recorded detail of a command, in characters.
@@ -46,12 +46,24 @@ pub(super) fn command_record(
     result: &Result<CommandResult, ApiProblem>,
 ) -> CommandRecord {
     let (outcome, detail) = outcome(result);
+    let waits = |prepared: &Prepared| {
+        prepared.done && prepared.kind == GuestKind::Qemu && !prepared.pending.is_empty()
+    };
+    let is_pending = match result {
+        Ok(CommandResult::Prepared(prepared)) => waits(prepared),
+        Ok(CommandResult::Managed(managed)) => managed.preparation.iter().any(waits),
+        Ok(CommandResult::SizesSet(set)) => {
+            set.kind == GuestKind::Qemu && set.changes().any(|(_, change)| change.pending)
+        }
+        _ => false,
+    };
     CommandRecord {
         id,
         by,
         order,
         outcome,
         detail,
+        is_pending,
     }
 }
 

@@ -340,6 +340,9 @@ pub struct CommandRecord {
     pub outcome: CommandOutcome,
     /// The changes, or the reason for the failure; may be empty.
     pub detail: String,
+    /// Whether the command has left options that wait for a power cycle.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_pending: bool,
 }
 
 #[cfg(test)]
@@ -361,6 +364,7 @@ mod tests {
             },
             outcome: CommandOutcome::Done,
             detail: String::new(),
+            is_pending: true,
         };
         let json = serde_json::to_string(&record).unwrap();
         assert_eq!(

@@ -14,6 +14,7 @@ use serde_json::json;
 use super::queue::{Batch, Item};
 use super::settings::Templates;
 use super::template::{TemplateError, TemplateFormat, render};
+use super::topic::scale_up;
 use super::wording::{headline, line, sentence, time, title};
 use vm_autoscale_model::present::{advice, counted};
 use vm_autoscale_model::{
@@ -87,6 +88,15 @@ impl MessageEvent {
             advice: advice(&event),
             more: item.more,
             event,
+        }
+    }
+
+    /// The event in a digest. A sentence that asks for a step stays whole, because the step is at its end.
+    fn listed(&self) -> String {
+        let waits = matches!(&self.event.kind, EventKind::Command(record) if record.is_pending);
+        match waits || self.severity >= Severity::Warning {
+            true => sentence(&self.event),
+            false => self.headline.clone(),
         }
     }
 }
@@ -213,6 +223,7 @@ impl Message {
         }
         let subject = match self.events.as_slice() {
             [entry] if self.dropped.is_empty() => title(&entry.event),
+            _ if let Some(rise) = self.rise() => rise,
             events => {
                 let mut counts = self.dropped.clone();
                 for entry in events {
@@ -223,6 +234,34 @@ impl Message {
             }
         };
         line(&format!("[{}] {subject}", self.node), SUBJECT)
+    }
+
+    /// `VM 101 (web) has grown: CPU 2 cores → 8 cores`, if all events are scale-ups of one guest.
+    fn rise(&self) -> Option<String> {
+        let guest = self.events.first()?.event.vm.as_ref()?;
+        let steps = self
+            .events
+            .iter()
+            .map(|entry| scale_up(&entry.event).filter(|step| step.vm == guest.id));
+        let steps: Vec<_> = steps
+            .collect::<Option<_>>()
+            .filter(|_| self.dropped.is_empty())?;
+        let sizes = Resource::ALL.into_iter().filter_map(|resource| {
+            let own = || {
+                steps
+                    .iter()
+                    .filter(|step| step.method.resource() == resource)
+            };
+            Some(format!(
+                "{resource} {} → {}",
+                own().next()?.from,
+                own().next_back()?.to
+            ))
+        });
+        Some(format!(
+            "{guest} has grown: {}",
+            Vec::from_iter(sizes).join(", ")
+        ))
     }
 
     fn built_in_text(&self, zone: &TimeZone) -> String {
@@ -243,7 +282,7 @@ impl Message {
             for entry in self.by_weight() {
                 let at = time(entry.event.at, zone);
                 let more = repeated(entry.more);
-                lines.push(format!("{at} {}: {}{more}", entry.severity, entry.headline));
+                lines.push(format!("{at} {}: {}{more}", entry.severity, entry.listed()));
             }
         }
         let notes = self.notes();
@@ -328,7 +367,7 @@ impl Message {
         let single = self.events.len() == 1 && self.dropped.is_empty();
         let row = |entry: &MessageEvent| {
             json!({
-                "headline": if single { title(&entry.event) } else { entry.headline.clone() },
+                "headline": if single { title(&entry.event) } else { entry.listed() },
                 "sentence": sentence(&entry.event),
                 "advice": &entry.advice,
                 "at": time(entry.event.at, zone),

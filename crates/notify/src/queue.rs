@@ -4,6 +4,7 @@
 
 mod health;
 mod rejected;
+mod rises;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -17,7 +18,8 @@ use super::settings::Route;
 use super::topic::{DedupKey, is_weekly, problems, recovery};
 use health::Health;
 use rejected::Rejected;
-use vm_autoscale_model::{Event, Problem, Severity};
+use rises::Rise;
+use vm_autoscale_model::{Event, Problem, Severity, VmId};
 
 /// The maximum number of waiting events. An event has a few kilobytes, so a channel that fails for days costs a few
 /// megabytes.
@@ -133,6 +135,7 @@ pub(super) struct Queue {
     sent: HashMap<DedupKey, Sent>,
     open: BTreeSet<Problem>,
     gathered: Instant,
+    rises: BTreeMap<VmId, Rise>,
     tokens: f64,
     counted: Instant,
     outgoing: Option<Batch>,
@@ -157,6 +160,7 @@ impl Queue {
             sent: HashMap::new(),
             open: saved.open,
             gathered: now,
+            rises: BTreeMap::new(),
             tokens: BURST,
             counted: now,
             outgoing: None,
@@ -253,7 +257,7 @@ impl Queue {
             }
             more = std::mem::take(&mut sent.more);
         }
-        if self.waiting.is_empty() {
+        if self.ready(now).next().is_none() {
             self.gathered = now + self.rules.gather;
         }
         let item = Item {
@@ -262,6 +266,7 @@ impl Queue {
             important,
             event,
         };
+        self.follow_rise(&item, now);
         self.add(item.clone());
         Some(item)
     }
@@ -307,6 +312,10 @@ impl Queue {
         if let Some(batch) = &self.outgoing {
             return Next::Send(batch.clone());
         }
+        let held = self.waiting.values().map(|item| self.held_until(item, now));
+        if let Some(Some(first_end)) = held.min() {
+            return Next::At(first_end);
+        }
         let passed = now.saturating_duration_since(self.counted).as_secs_f64();
         let per_second = f64::from(self.rules.max_per_hour.max(1)) / 3600.0;
         self.tokens = (self.tokens + passed * per_second).min(BURST);
@@ -327,9 +336,9 @@ impl Queue {
         Next::Send(batch)
     }
 
-    /// Takes the oldest event, or all events as a digest. The weekly summary is no part of a digest.
+    /// Takes the oldest event or rise, or all events as a digest. The weekly summary is no part of a digest.
     fn take_batch(&mut self, now: Instant) -> Batch {
-        let mut places = self.next_places();
+        let mut places = self.next_places(now);
         places.sort_by_key(|(_, id)| *id);
         let is_summary = |place: &_| {
             self.waiting
@@ -342,8 +351,9 @@ impl Queue {
         } else {
             places.retain(|place| !is_summary(place));
             dropped = std::mem::take(&mut self.dropped);
-            if places.len() <= SINGLY && dropped.is_empty() {
-                places.truncate(1);
+            let first = self.with_first(&places);
+            if places.len() - first.len() < SINGLY && dropped.is_empty() {
+                places = first;
             }
         }
         let taken = places.iter().filter_map(|place| self.waiting.remove(place));

@@ -1,7 +1,9 @@
 //! Routing of events to channels, keys for deduplication, and the problems that events start and end.
 
 use super::settings::Route;
-use vm_autoscale_model::{ChangeResult, Event, EventKind, Outcome, Problem, Severity, Topic};
+use vm_autoscale_model::{
+    Change, ChangeResult, Event, EventKind, Outcome, Problem, Severity, Topic,
+};
 
 impl Route {
     /// Whether the route accepts `event`. The end of a problem also goes to the channels that reported its start.
@@ -34,6 +36,16 @@ impl Route {
 /// Whether `event` is the weekly summary, which is always a message of its own.
 pub(super) fn is_weekly(event: &Event) -> bool {
     matches!(event.kind, EventKind::Weekly(_))
+}
+
+/// The change of `event`, if it is a step of a rise that went well.
+pub(super) fn scale_up(event: &Event) -> Option<&Change> {
+    match &event.kind {
+        EventKind::Changed(done) if done.change.grows() && done.outcome.is_on_course() => {
+            Some(&done.change)
+        }
+        _ => None,
+    }
 }
 
 /// The meaning of an event. Events with the same key are sent once. The key has the new size of a VM, but no figures

@@ -496,6 +496,7 @@ impl<C> Transition<'_, C> {
                 order: Command::CancelRelease { vmid: self.at.vm },
                 outcome: CommandOutcome::Done,
                 detail: why,
+                is_pending: false,
             })),
         }
     }

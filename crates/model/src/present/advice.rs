@@ -1,6 +1,6 @@
 //! The advice that a message gives for an [`Event`].
 
-use crate::{Event, EventKind, GuestKind, Outcome, Problem};
+use crate::{CommandOutcome, Event, EventKind, GuestKind, Outcome, Problem};
 
 /// The recommended action for an event.
 pub fn advice(event: &Event) -> String {
@@ -66,6 +66,15 @@ pub fn advice(event: &Event) -> String {
         EventKind::Deselected { .. } => format!("`vm-autoscale release {vm}` restores the configured size."),
         EventKind::Stopped { .. } => {
             "the agent changes no VM until it runs again: `systemctl start vm-autoscale`.".to_owned()
+        }
+        EventKind::Command(record) if record.is_pending => {
+            format!("run `qm reboot {vm}` when it suits you. A reboot inside the guest does not apply pending options.")
+        }
+        EventKind::Command(record) if record.outcome == CommandOutcome::Failed => {
+            "remove the cause, and run the command again.".to_owned()
+        }
+        EventKind::Command(record) if record.outcome == CommandOutcome::Waiting => {
+            "remove the cause if it lasts. The agent tries again by itself.".to_owned()
         }
         EventKind::BaselineStored { .. }
         | EventKind::ByHand { .. }

@@ -50,6 +50,7 @@ impl EventKind {
             Self::ByHand { .. } => "size changed by hand".to_owned(),
             Self::Released { .. } => "released".to_owned(),
             Self::Deselected { .. } => "opted out, but not released".to_owned(),
+            Self::Command(record) if record.is_pending => "waits for a power cycle".to_owned(),
             Self::Command(record) => {
                 format!("command {}: {}", record.order.name(), record.outcome.word())
             }
@@ -151,6 +152,9 @@ impl fmt::Display for Sentence<'_> {
             ),
 
             // Commands and the configuration.
+            EventKind::Command(record) if record.is_pending => {
+                write!(f, "{record}; waits for a power cycle (`qm reboot {vmid}`)")
+            }
             EventKind::Command(record) => record.fmt(f),
             EventKind::ConfigLoaded { what } => write!(f, "configuration loaded: {what}"),
             EventKind::ConfigRejected { why } => {
@@ -302,6 +306,9 @@ fn solved(problem: &Problem, guest: &str) -> String {
 impl fmt::Display for CommandRecord {
     /// `pause by root@pam (storage maintenance)`, `release by root@pam: waiting: its configuration is locked (backup)`
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Command::Prepare { undo: true, .. } = self.order {
+            f.write_str("undo ")?;
+        }
         write!(f, "{} by {}", self.order.name(), self.by)?;
         if let Command::Pause { reason, .. } = &self.order
             && !reason.is_empty()
@@ -482,6 +489,7 @@ mod tests {
             order,
             outcome,
             detail: detail.to_owned(),
+            is_pending: false,
         };
         let pause = Command::Pause {
             scope: PauseScope::Node,

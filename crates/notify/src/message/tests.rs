@@ -101,6 +101,7 @@ fn each_kind() -> Vec<Event> {
                 },
                 outcome: CommandOutcome::Done,
                 detail: String::new(),
+                is_pending: false,
             })),
         ),
         event(
@@ -252,4 +253,55 @@ fn a_template_of_the_admin_replaces_the_text_and_is_escaped_in_html() {
         "{}",
         message.html
     );
+}
+
+#[test]
+fn the_subject_of_a_rise_has_its_first_and_its_last_size() {
+    let step = |from, to| {
+        memory(
+            Method::VirtioMem,
+            Mib::gib(from),
+            Mib::gib(to),
+            Outcome::Applied,
+        )
+    };
+    let steps = vec![step(4, 5), vcpus(4, Some(4), Outcome::Applied), step(5, 7)];
+    assert_eq!(
+        compose(&batch(steps)).subject,
+        "[pve1] VM 101 (web) has grown: CPU 1 core → 4 cores, memory 4 GiB → 7 GiB"
+    );
+}
+
+#[test]
+fn a_preparation_names_its_power_cycle_also_in_a_digest() {
+    let id = VmId::try_from(101).unwrap();
+    let record = CommandRecord {
+        id: 1,
+        by: Actor::Agent,
+        order: Command::Prepare {
+            vmid: id,
+            dry_run: false,
+            undo: false,
+            deflate_on_oom: false,
+            only_needed: true,
+        },
+        outcome: CommandOutcome::Done,
+        detail: "set cores: 8, ".repeat(10),
+        is_pending: true,
+    };
+    let prepared = event(Some(vm(101, "web")), EventKind::Command(Box::new(record)));
+    let single = compose(&batch(vec![prepared.clone()]));
+    assert_eq!(
+        single.subject,
+        "[pve1] VM 101 (web): waits for a power cycle"
+    );
+    assert!(single.text.contains("What you can do: run `qm reboot 101`"));
+    let warning = degraded("quorum", &("cause ".repeat(30) + "remedy"));
+    let digest = compose(&batch(vec![prepared, warning]));
+    for text in [digest.text, digest.html] {
+        assert!(
+            text.contains("qm reboot 101") && text.contains("remedy"),
+            "{text}"
+        );
+    }
 }

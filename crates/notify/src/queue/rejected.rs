@@ -26,9 +26,10 @@ pub(super) struct Rejected {
 
 impl Queue {
     /// The keys in `waiting` of the events from which the next message is made.
-    pub(super) fn next_places(&self) -> Vec<(Severity, u64)> {
-        let (behind, ahead): (Vec<_>, Vec<_>) =
-            (self.waiting.keys()).partition(|(_, id)| self.rejected.undecided.contains(id));
+    pub(super) fn next_places(&self, now: Instant) -> Vec<(Severity, u64)> {
+        let (behind, ahead): (Vec<_>, Vec<_>) = self
+            .ready(now)
+            .partition(|(_, id)| self.rejected.undecided.contains(id));
         if ahead.is_empty() { behind } else { ahead }
     }
 
@@ -40,10 +41,11 @@ impl Queue {
         } = &self.rejected;
         // After the first message, one rejection is enough: otherwise each would take hours with the long pauses.
         let enough = if undecided.is_empty() { REJECTIONS } else { 1 };
+        let has_other = self.ready(now).any(|(_, id)| !undecided.contains(&id));
         let is_stuck = |batch: &mut Batch| {
             batch.rejections >= enough
                 && !batch.items.iter().any(|item| at_fault.contains(&item.id))
-                && self.waiting.keys().any(|(_, id)| !undecided.contains(id))
+                && has_other
         };
         let Some(batch) = self.outgoing.take_if(is_stuck) else {
             return;

@@ -88,7 +88,7 @@ fn timed_out() -> SendResult {
 #[test]
 fn a_single_event_is_sent_after_the_gathering_time() {
     let mut harness = Harness::new(rules());
-    harness.push(vcpus(4, Some(4), Outcome::Applied));
+    harness.push(refused(101, "no"));
     let sent = harness.deliver_all();
     assert_eq!(sent.len(), 1);
     assert_eq!(sent[0].0, 3 * SECOND);
@@ -179,6 +179,34 @@ fn each_size_that_a_vm_reaches_is_sent() {
         .map(|(_, batch)| batch.items.len())
         .sum();
     assert_eq!(sent, 3);
+}
+
+#[test]
+fn one_rise_is_one_message_and_delays_no_warning() {
+    let mut harness = Harness::new(rules());
+    for to in 2..8 {
+        harness.push(vcpus(to, Some(to), Outcome::Applied));
+        harness.later(10 * SECOND);
+        assert!(matches!(harness.queue.next(harness.now), Next::At(_)));
+    }
+    harness.push(refused(102, "no"));
+    let sent = harness.deliver_all();
+    let sent = Vec::from_iter(sent.iter().map(|(at, batch)| (at.as_secs(), ids(batch))));
+    assert_eq!(sent, [(3, vec![7]), (20, vec![1, 2, 3, 4, 5, 6])]);
+}
+
+#[test]
+fn a_rise_without_an_end_is_reported_after_five_minutes_or_when_the_agent_stops() {
+    let mut harness = Harness::new(rules());
+    for to in 2..17 {
+        harness.push(vcpus(to, Some(to), Outcome::Applied));
+        harness.later(20 * SECOND);
+    }
+    assert_eq!(harness.sent().items.len(), 15);
+    harness.answer(&SendResult::Delivered);
+    harness.push(vcpus(20, Some(20), Outcome::Applied));
+    harness.queue.drain();
+    assert_eq!(ids(&harness.sent()), [16]);
 }
 
 #[test]
