@@ -3,7 +3,7 @@
 use crate::support::command::Command;
 use crate::support::container::Ct;
 use crate::support::scenario::Curve;
-use crate::support::{Node, Vm, eventually};
+use crate::support::{Node, Vm, eventually, pause};
 
 /// A VM of 2 GiB that `prepare` has given a ceiling of 8 GiB.
 fn prepared(id: u32) -> Vm {
@@ -166,4 +166,42 @@ fn the_range_line_says_what_the_node_can_back_until_the_neighbour_is_managed() {
     daemon.eventually("the range has memory behind it", |state| {
         line(state).contains("can reach the 4 GiB that you allow")
     });
+}
+
+#[test]
+fn a_scale_up_does_not_wait_for_the_lock_of_a_migration_and_its_end_is_no_error() {
+    let node = Node::with([prepared(101)]);
+    node.write_config("");
+    let daemon = node.daemon();
+    daemon.eventually("the need is known", |state| {
+        state["vms"][0]["memory"]["need"].is_number()
+    });
+    let _migration = node.lock_config(101);
+    node.set_conf(101, "lock", Some("migrate"));
+    node.set_load(101, |load| load.memory_mib = Curve::Constant(1700.0));
+    daemon.says("applied in");
+    assert!(
+        !daemon.log().contains("applied in 10 s"),
+        "{}",
+        daemon.log()
+    );
+
+    // The migration ends right after the next scale-up has begun.
+    let has = node.vm(101).balloon_target_mib;
+    node.set_load(101, |load| {
+        load.memory_mib = Curve::Constant(has as f64 - 600.0)
+    });
+    eventually("the VM grows again", || {
+        node.vm(101).balloon_target_mib > has
+    });
+    let there = node.path("etc/pve/nodes/pve2/qemu-server");
+    std::fs::create_dir_all(&there).unwrap();
+    std::fs::rename(
+        node.path("etc/pve/nodes/pve1/qemu-server/101.conf"),
+        there.join("101.conf"),
+    )
+    .unwrap();
+    node.control(&Command::Stop { vm: 101 });
+    pause(std::time::Duration::from_secs(12));
+    assert!(!daemon.log().contains("ERROR"), "{}", daemon.log());
 }

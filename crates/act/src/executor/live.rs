@@ -188,19 +188,29 @@ impl Executor {
             }
             outcome => super::unless_moving(outcome, is_moving),
         };
-        if change.method == Method::VirtioMem && !outcome.is_on_course() {
-            return (self.unfinished_plug(change, outcome).await, read_back);
+        if outcome.is_on_course() {
+            return (outcome, read_back);
         }
+        let outcome = match self.config(change.vm).await {
+            // The migration has ended before the read-back, and the agent of the other node goes on.
+            Err(left @ OutcomeCause::LeftNode(_)) => Outcome::Skipped(left),
+            config if change.method == Method::VirtioMem => {
+                let lock = config.ok().and_then(|config| config.lock);
+                self.unfinished_plug(change, outcome, lock).await
+            }
+            _ => outcome,
+        };
         (outcome, read_back)
     }
 
-    /// The `outcome` of a `change` by virtio-mem that has not reached its target, or a more exact one.
-    async fn unfinished_plug(&self, change: &Change, outcome: Outcome) -> Outcome {
+    /// The `outcome` of a `change` by virtio-mem that has not reached its target, or a more exact one. The VM has this `lock`.
+    async fn unfinished_plug(
+        &self,
+        change: &Change,
+        outcome: Outcome,
+        lock: Option<String>,
+    ) -> Outcome {
         // QEMU plugs and unplugs nothing during a migration or a save. The request stays, and the decision repeats it.
-        let lock = match self.config(change.vm).await {
-            Err(left @ OutcomeCause::LeftNode(_)) => return Outcome::Skipped(left),
-            config => config.ok().and_then(|config| config.lock),
-        };
         if let Some(lock) =
             lock.filter(|lock| ["migrate", "snapshot", "suspending"].contains(&lock.as_str()))
         {
@@ -308,6 +318,9 @@ impl Executor {
         };
         if method.guest() == GuestKind::Lxc {
             // A `pct` that waits for the lock gets it before the agent, and its lower limit would kill a process at once.
+            kill_commands.await;
+        } else if config.is_some_and(|config| config.lock.as_deref() == Some("migrate")) {
+            // A migration has the guest's lock until it ends (AbstractMigrate.pm: migrate), so no command is halfway through a change.
             kill_commands.await;
         } else if let Ok(_lock) = lock_guest(&self.layout, method.guest(), vm, LOCK_TIMEOUT).await {
             // A command changes the guest only while it has the guest's lock. So one that is killed now has done all or nothing.
