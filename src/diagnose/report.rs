@@ -12,7 +12,7 @@ use super::{failed, failure, leftovers};
 use vm_autoscale_cluster::{self as cluster, HaStatus, Mounted, SelectionDifferences};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_metrics::skipped_servers;
-use vm_autoscale_model::{Finding, NodeName, Settings, Subject, VmId};
+use vm_autoscale_model::{Finding, GuestKind, NodeName, Settings, Subject, VmId};
 use vm_autoscale_notify as notify;
 use vm_autoscale_observe::unreadable_items;
 use vm_autoscale_pve::health::{self, Check};
@@ -101,8 +101,9 @@ impl DoctorReport {
             attention.extend(overcommit.into_iter().flatten());
             attention.extend(crate::self_test::leftover_warnings(layout, node));
             attention.extend(imported_limits(layout, &settings));
-            attention
-                .extend(hibernation_warning(layout).map(|text| Finding::new(Subject::Node, text)));
+            let hibernation = hibernation_warning(layout)
+                .filter(|_| own.iter().any(|vm| has_pending_options(layout, node, *vm)));
+            attention.extend(hibernation.map(|text| Finding::new(Subject::Node, text)));
             check_settings(layout, &settings, &datacenter, &mut checks, &mut notes);
         }
         let finding = |(vm, of, line): (VmId, NodeName, String)| {
@@ -159,6 +160,13 @@ impl DoctorReport {
             vms: findings,
         }
     }
+}
+
+/// Whether `vm` is a VM with pending options.
+fn has_pending_options(layout: &Layout, node: &NodeName, vm: VmId) -> bool {
+    let text = pmxcfs::read_vm_config(layout, node, vm).ok().flatten();
+    text.map(|text| VmConfig::parse(&text))
+        .is_some_and(|config| config.kind() == GuestKind::Qemu && !config.pending.is_empty())
 }
 
 /// The warning about those of `vms` that the agent of another node would not manage.

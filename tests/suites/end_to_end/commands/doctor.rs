@@ -246,3 +246,17 @@ fn doctor_names_khugepaged_for_a_vm_that_can_grow_or_shrinks_always() {
         crate::support::eventually("the warning ends", || !names("khugepaged"));
     }
 }
+
+#[test]
+fn doctor_warns_of_an_old_qemu_server_only_while_a_vm_has_pending_options() {
+    let node = Node::with([Vm::stock(101)]);
+    std::fs::create_dir_all(node.path("var/lib/dpkg")).unwrap();
+    node.write(
+        "var/lib/dpkg/status",
+        "Package: qemu-server\nVersion: 8.3.12\n",
+    );
+    let warns = || node.agent(["doctor"]).stdout.contains("qemu-server 8.3.12");
+    assert!(!warns());
+    node.qm(["set", "101", "--cores", "3"]).succeeded();
+    assert!(warns());
+}
