@@ -58,7 +58,7 @@ struct GuestRanges {
     logged: BTreeMap<Resource, String>,
     /// Whether the guest was managed at the start of the agent, which would otherwise log two lines for each guest.
     is_from_start: bool,
-    /// The time since which a range is unknown, as that of the memory is during a boot.
+    /// The time since which a range is unknown, as that of the memory is during a boot, or depends on a boot that is not measured.
     unknown_since: Option<Instant>,
     due: Option<Due>,
     /// Whether a repair is due, and whether it must doubt that the guest brings DIMMs online.
@@ -76,6 +76,8 @@ struct Facts {
     leaves_vcpus_offline: bool,
     is_ceiling_too_high: bool,
     is_range_short: bool,
+    /// Whether a ceiling on this node counts in full, because its VM is new and has not booted yet.
+    awaits_boot: bool,
     last_boot: Option<LastBoot>,
     failed_plug: Option<FailedPlug>,
 }
@@ -232,6 +234,13 @@ fn facts(
     snapshot: &Snapshot,
     account: Option<&MemoryAccount>,
 ) -> Option<Facts> {
+    let is_ceiling_too_high = account.is_some_and(|account| {
+        account.is_ceiling_too_high(
+            vm.id,
+            vm.configured_options.most_memory(),
+            vm.memory.balloon.deflates_on_oom,
+        )
+    });
     Some(Facts {
         config: SameConfig(Arc::clone(daemon.guests().config(vm.id)?)),
         configured: vm.configured_options,
@@ -240,15 +249,12 @@ fn facts(
             .map(|can| can.obstacle().map(discriminant)),
         leaves_vcpus_offline: daemon.state()?.leaves_vcpus_offline(vm.id),
         last_boot: account.map(|account| account.last_boot(vm.id)),
+        awaits_boot: account
+            .is_some_and(|account| account.boots.values().any(LastBoot::is_unknown))
+            && is_ceiling_too_high,
         failed_plug: account.and_then(|account| account.failed_plugs.get(&vm.id).copied()),
         is_range_short: account.is_some_and(|account| account.short_ranges.contains_key(&vm.id)),
-        is_ceiling_too_high: account.is_some_and(|account| {
-            account.is_ceiling_too_high(
-                vm.id,
-                vm.configured_options.most_memory(),
-                vm.memory.balloon.deflates_on_oom,
-            )
-        }),
+        is_ceiling_too_high,
     })
 }
 
@@ -311,9 +317,11 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
             .for_each(|range| range.note_offline_vcpus(vm));
     }
     let now = Instant::now();
-    let has_unknown = ranges
-        .iter()
-        .any(|range| matches!(range.gap, Some(Gap::Unknown { .. })));
+    let awaits_boot = facts.awaits_boot;
+    let has_unknown = awaits_boot
+        || ranges
+            .iter()
+            .any(|range| matches!(range.gap, Some(Gap::Unknown { .. })));
     guest.unknown_since = has_unknown.then(|| guest.unknown_since.unwrap_or(now));
     // Good news waits for the other resource, so that a boot has one line.
     let waits = guest
@@ -325,6 +333,7 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
         // A power cycle is not worth a line, a preparation has its own, and offline vCPUs are logged as a problem.
         let is_passing = match range.gap {
             Some(Gap::Unknown { .. } | Gap::PreparationDue | Gap::OfflineVcpus) => true,
+            Some(Gap::CeilingTooHigh) if awaits_boot && waits => true,
             _ if guest.due == Some(Due::Correction) => true,
             _ => (!runs || waits) && !range.needs_attention,
         };

@@ -243,3 +243,22 @@ fn advice_names_only_the_steps_that_are_missing() {
     await_line(&daemon, 101, "memory can reach the 8 GiB");
     assert!(!terraform().contains("In this order"));
 }
+
+#[test]
+fn new_vms_with_a_ceiling_raise_no_warning_before_their_first_boot() {
+    let clone = |id| {
+        let vm = Vm::stock(id).tags("autoscale").memory(12_288).balloon(2048);
+        vm.set("shares", 0).uses_memory(500.0).stopped()
+    };
+    let node = Node::shaped(
+        |scenario| scenario.node.memory_mib = 32 * 1024,
+        [101, 102, 103].map(clone),
+    );
+    let daemon = start(&node, "");
+    await_line(&daemon, 101, "no longer fits");
+    for id in [101, 102, 103] {
+        qm(&node, &format!("start {id}"));
+    }
+    await_line(&daemon, 101, "memory can reach the 12 GiB");
+    assert!(!daemon.log().contains("no longer fits"), "{}", daemon.log());
+}
