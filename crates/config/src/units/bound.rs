@@ -20,7 +20,15 @@ impl<T: Scalar> Scalar for Bound<T> {
 
     fn read(text: &str) -> Result<Self, Option<String>> {
         if !text.ends_with('%') {
-            return T::read(text).map(Self::Size);
+            // A smaller number is no usual percentage.
+            let may_lack_sign = text.parse::<u32>().is_ok_and(|number| number >= 25);
+            let with_percentage = |hint: String| match may_lack_sign {
+                true => format!("{hint}, or {text}% for a percentage"),
+                false => hint,
+            };
+            return T::read(text)
+                .map(Self::Size)
+                .map_err(|hint| hint.map(with_percentage));
         }
         let percentage = Percentage::try_from(text.to_owned());
         percentage
