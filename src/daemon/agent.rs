@@ -198,9 +198,10 @@ impl Agent {
 
     /// Watches the guests that can grow closely, and updates the files that must follow their sizes.
     fn follow_reclaimed(&mut self, reclaimed: &Reclaimed) {
-        self.inputs
-            .observer
-            .watch_closely(|vm| reclaimed.watched.contains(&vm));
+        self.inputs.observer.watch_closely(
+            |vm| reclaimed.watched.contains(&vm),
+            |vm| reclaimed.virtio_mem.iter().any(|(other, _)| *other == vm),
+        );
         for (vm, update) in &reclaimed.file_updates {
             commands::update_file(self, *vm, *update);
         }

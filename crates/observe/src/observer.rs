@@ -142,9 +142,15 @@ impl Observer {
     }
 
     /// Reads the memory of the VMs for which `can_grow` is true every second from now on, and has QEMU poll them as often.
-    pub fn watch_closely(&mut self, can_grow: impl Fn(VmId) -> bool) {
+    /// `is_plugging` names the VMs on whose virtio-mem device the agent works without a change of their size.
+    pub fn watch_closely(
+        &mut self,
+        can_grow: impl Fn(VmId) -> bool,
+        is_plugging: impl Fn(VmId) -> bool,
+    ) {
         for (vm, watched) in &mut self.watched {
             watched.can_grow = can_grow(*vm);
+            watched.is_plugging = is_plugging(*vm);
         }
     }
 
@@ -160,13 +166,14 @@ impl Observer {
 
     /// Reads the memory of guests that have little of it, or can get more. Returns their needs.
     pub async fn tight_memory(&mut self) -> Vec<MemoryNeed> {
+        let now = self.clock.now().own;
         let tight = self
             .watched
             .iter_mut()
             .filter(|(_, vm)| vm.can_grow || vm.is_tight());
         let questions = tight.filter_map(|(vm, watched)| {
             let (pid, vcpus) = (watched.pid()?, !watched.names_vcpus());
-            Some(watched.question(*vm, pid, vcpus))
+            Some(watched.question(*vm, pid, vcpus, now))
         });
         let questions: Vec<Question> = questions.collect();
         if questions.is_empty() {

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use vm_autoscale_methods::method_states;
-use vm_autoscale_model::ticks::has_little_memory;
+use vm_autoscale_model::ticks::{NORMAL_INTERVAL, has_little_memory};
 use vm_autoscale_model::{
     Balloon, Capabilities, Cores, CpuView, Membership, MemoryNeed, MemoryView, Mib, Moment,
     NodeName, Power, Reading, RunPhase, Source, VmId, VmView,
@@ -47,7 +47,7 @@ pub(super) struct VmTracker {
     stalled: Option<(Duration, Duration)>,
     /// The process at the last reading. A new process has new counters.
     pid: Option<u32>,
-    /// The last answers of QEMU, or the reason why there are none.
+    /// The last answers of QEMU with the time of their sizes, or the reason why there are none.
     answers: Option<(Moment, Result<Answers, String>)>,
     /// The time stamp of the last statistics, and its time by the agent's clock; `None` if the stamp is in the future.
     stamp_time: Option<(Moment, Option<Moment>)>,
@@ -55,6 +55,8 @@ pub(super) struct VmTracker {
     has_new_statistics: bool,
     /// Whether the agent would give the guest more memory for a rise.
     pub(super) can_grow: bool,
+    /// Whether the agent is working on the virtio-mem device.
+    pub(super) is_plugging: bool,
     /// Whether the guest has just started and has not reported yet. On a full node, its first report gives it a target.
     boots: bool,
     /// Whether QEMU polls the guest every second, and whether it does after the last question.
@@ -102,13 +104,18 @@ impl VmTracker {
 
     /// The query to the QEMU process `pid` of `vm`. `vcpus` says whether it includes the vCPUs, which is necessary only if
     /// QEMU does not report their threads.
-    pub(super) fn question(&mut self, vm: VmId, pid: u32, vcpus: bool) -> Question {
-        let memory = match &self.answers {
-            Some((_, Ok(answers))) if self.pid == Some(pid) => {
-                answers.memory.as_ref().ok().copied()
-            }
-            _ => None,
-        };
+    ///
+    /// A guest that can grow is read every second, but a rise shows in its statistics alone. Its sizes are read only as often as those
+    /// of any other guest, unless they move.
+    pub(super) fn question(&mut self, vm: VmId, pid: u32, vcpus: bool, now: Moment) -> Question {
+        let last = self.answers().ok().filter(|_| self.pid == Some(pid));
+        let memory = last.and_then(|(_, answers)| answers.memory.as_ref().ok().copied());
+        let total_shows_moves = self.tracker.system() == GuestSystem::Linux && !self.is_plugging;
+        let at_rest = last
+            .filter(|(at, _)| {
+                self.can_grow && total_shows_moves && now.since(*at) < NORMAL_INTERVAL
+            })
+            .and_then(|(_, answers)| answers.at_rest());
         // The interval of Proxmox VE is 2 s (QemuServer.pm: vm_start_nolock).
         let seconds = if self.can_grow { 1 } else { 2 };
         self.polls_every_second.1 = self.can_grow;
@@ -120,6 +127,7 @@ impl VmTracker {
                 disk_reads: self.cache_misses.is_due,
                 memory,
                 statistics_every: (self.polls_every_second.0 != self.can_grow).then_some(seconds),
+                at_rest,
             },
         }
     }
@@ -133,8 +141,9 @@ impl VmTracker {
     /// The state of the guest, if the process is still `pid`.
     fn guest_state(&self, pid: u32) -> GuestState {
         match &self.answers {
-            Some((_, Ok(_))) if self.pid == Some(pid) => match self.is_tight() {
-                _ if self.can_grow || self.boots => GuestState::CanGrow,
+            Some((_, Ok(answers))) if self.pid == Some(pid) => match self.is_tight() {
+                // Repeated sizes would become too old during the pause of a calm guest.
+                _ if self.can_grow || self.boots || answers.repeats_sizes => GuestState::CanGrow,
                 true => GuestState::Tight {
                     has_new_statistics: self.has_new_statistics,
                 },
@@ -202,7 +211,11 @@ impl VmTracker {
             _ => false,
         };
         if !kept {
-            self.answers = Some((point.own, answers));
+            let at = match (&self.answers, &answers) {
+                (Some((then, _)), Ok(answers)) if answers.repeats_sizes => *then,
+                _ => point.own,
+            };
+            self.answers = Some((at, answers));
         }
     }
 

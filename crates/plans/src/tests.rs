@@ -128,6 +128,7 @@ impl Node {
                 plugged: Mib::ZERO,
             }),
             cut_off: None,
+            repeats_sizes: false,
             ..Answers::timed_out()
         }));
         self

@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub use answers::{
-    Answers, Balloon, CutOff, GuestStats, MemorySize, QueryResult, Questions, Status, Vcpu,
+    Answers, AtRest, Balloon, CutOff, GuestStats, MemorySize, QueryResult, Questions, Status, Vcpu,
 };
 use connection::Connection;
 pub use session::collect_late_answers;

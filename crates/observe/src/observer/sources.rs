@@ -155,11 +155,11 @@ impl Observer {
         let is_late = |vm: &VmId| !numbers.contains_key(vm) && self.watched.contains_key(vm);
         self.monitors
             .retain_vms(|vm| process(&vm).is_some() || is_late(&vm));
-        let mut questions = Vec::new();
+        let (mut questions, now) = (Vec::new(), self.clock.now().own);
         for vm in numbers.keys() {
             let Some(process) = process(vm) else { continue };
             let watched = self.watched.entry(*vm).or_default();
-            questions.push(watched.question(*vm, process.pid, process.threads.is_empty()));
+            questions.push(watched.question(*vm, process.pid, process.threads.is_empty(), now));
         }
         self.ask_monitors(questions).await;
     }

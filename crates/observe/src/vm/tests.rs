@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::clock::OwnClock;
-use vm_autoscale_pve::qmp::{GuestStats, MemorySize, Status};
+use vm_autoscale_pve::qmp::{self, GuestStats, MemorySize, Status};
 
 #[test]
 fn statistics_from_the_future_stay_unknown_until_the_guest_reports_again() {
@@ -105,4 +105,65 @@ fn a_guest_that_could_not_be_read_is_not_said_to_be_stopped() {
         crate::vm::unmeasured_view(vm, &node, &VmConfig::default(), Power::Unknown(why.into()));
     assert_eq!(view.memory.need, Reading::unknown(why));
     assert_eq!(view.cpu.usage, Reading::unknown(why));
+}
+
+/// The seconds of ten at which a VM that can grow is asked for its sizes. `change` adapts the VM and its answers.
+fn seconds_with_sizes(change: fn(&mut VmTracker, &mut Answers)) -> Vec<u64> {
+    let start = OwnClock::start().now();
+    let mut watched = VmTracker {
+        pid: Some(1),
+        can_grow: true,
+        ..VmTracker::default()
+    };
+    let asks_for_sizes = |second: &u64| {
+        let (mut point, passed) = (start, Duration::from_secs(*second));
+        (point.now, point.own) = (start.now + passed, start.own + passed);
+        let question = watched.question(VmId::try_from(101).unwrap(), 1, false, point.own);
+        let repeats_sizes = question.questions.at_rest.is_some();
+        let mut answers = Answers {
+            status: Ok(Status {
+                running: true,
+                word: "running".to_owned(),
+            }),
+            balloon: Ok(Some(qmp::Balloon {
+                actual: Mib::gib(4),
+                max_mem: None,
+            })),
+            guest_stats: Ok(Some(GuestStats {
+                last_update: Some(point.now),
+                total: Some(Mib(3900)),
+                ..GuestStats::default()
+            })),
+            memory: Ok(MemorySize {
+                base: Mib::gib(4),
+                plugged: Mib::ZERO,
+                virtio_mem: Some(Default::default()),
+            }),
+            cut_off: None,
+            repeats_sizes,
+            ..Answers::timed_out()
+        };
+        change(&mut watched, &mut answers);
+        watched.answered(point, Ok(answers));
+        !repeats_sizes
+    };
+    (0..10).filter(asks_for_sizes).collect()
+}
+
+#[test]
+fn the_sizes_are_read_every_second_only_if_the_statistics_cannot_vouch_for_them() {
+    assert_eq!(seconds_with_sizes(|_, _| {}), [0, 5]);
+    let changes: [fn(&mut VmTracker, &mut Answers); 5] = [
+        |watched, _| watched.tracker = StatsTracker::new(GuestSystem::Windows),
+        |watched, _| watched.tracker = StatsTracker::new(GuestSystem::DeflatingLinux),
+        |watched, _| watched.is_plugging = true,
+        |_, answers| answers.status.as_mut().unwrap().running = false,
+        |_, answers| {
+            let device = &mut answers.memory.as_mut().unwrap().virtio_mem;
+            device.as_mut().unwrap().requested = Mib(512);
+        },
+    ];
+    for change in changes {
+        assert_eq!(seconds_with_sizes(change).len(), 10);
+    }
 }

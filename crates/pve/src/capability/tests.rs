@@ -26,6 +26,7 @@ fn answers(base: u64, dimms: u64, silence: Option<u64>) -> Answers {
         })),
         disk_reads: None,
         cut_off: None,
+        repeats_sizes: false,
         guest_stats: Ok(Some(GuestStats {
             last_update,
             total: Some(Mib(base + dimms)),

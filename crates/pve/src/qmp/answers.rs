@@ -12,6 +12,8 @@ use vm_autoscale_model::{Mib, Moment, VirtioMem, sanitize};
 /// One answer, or the reason why there is none.
 pub type QueryResult<T> = Result<T, String>;
 
+const VCPUS_NOT_ASKED: &str = "QEMU was not asked for its vCPUs";
+
 /// The optional queries of one visit to the monitor.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Questions {
@@ -25,6 +27,19 @@ pub struct Questions {
     pub memory: Option<MemorySize>,
     /// A new interval in seconds at which QEMU asks the guest for its statistics.
     pub statistics_every: Option<u8>,
+    /// The sizes of a guest at rest. While its statistics have the same total, the visit ends after them, and repeats these sizes.
+    pub at_rest: Option<AtRest>,
+}
+
+/// The sizes of a running Linux whose memory does not move.
+///
+/// The total in its statistics changes with the balloon and with plugged memory (drivers/virtio/virtio_balloon.c: fill_balloon;
+/// mm/memory_hotplug.c: online_pages), so it shows when these sizes are outdated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AtRest {
+    total: Mib,
+    balloon: Balloon,
+    memory: MemorySize,
 }
 
 impl Questions {
@@ -34,7 +49,31 @@ impl Questions {
         disk_reads: false,
         memory: None,
         statistics_every: None,
+        at_rest: None,
     };
+
+    fn are_only_about_memory(self) -> bool {
+        !self.vcpus && !self.disk_reads && self.statistics_every.is_none()
+    }
+}
+
+impl AtRest {
+    /// These sizes with new statistics.
+    fn with(self, guest_stats: QueryResult<Option<GuestStats>>) -> Answers {
+        Answers {
+            status: Ok(Status {
+                running: true,
+                word: "running".to_owned(),
+            }),
+            vcpus: Err(VCPUS_NOT_ASKED.to_owned()),
+            balloon: Ok(Some(self.balloon)),
+            guest_stats,
+            memory: Ok(self.memory),
+            disk_reads: None,
+            cut_off: None,
+            repeats_sizes: true,
+        }
+    }
 }
 
 /// The answers of one visit to QEMU's monitor. Each answer can fail on its own.
@@ -54,6 +93,8 @@ pub struct Answers {
     pub disk_reads: Option<QueryResult<u64>>,
     /// The point at which the connection timed out or broke; `None` if it lasted for all queries about sizes.
     pub cut_off: Option<CutOff>,
+    /// Whether only the statistics are new. See [`Questions::at_rest`].
+    pub repeats_sizes: bool,
 }
 
 /// The point at which a visit ended early.
@@ -79,6 +120,20 @@ impl Answers {
         Ok(Some(balloon.actual + memory.growth()))
     }
 
+    /// The sizes, if the guest runs, has plugged what was requested, and leaves the balloon out of its total.
+    pub fn at_rest(&self) -> Option<AtRest> {
+        let total = self.guest_stats.as_ref().ok()?.as_ref()?.total?;
+        let (balloon, memory) = ((*self.balloon.as_ref().ok()?)?, *self.memory.as_ref().ok()?);
+        let is_at_rest = self.status.as_ref().ok()?.running
+            && total <= balloon.actual + memory.growth()
+            && (memory.virtio_mem).is_none_or(|it| it.requested == it.growth());
+        is_at_rest.then_some(AtRest {
+            total,
+            balloon,
+            memory,
+        })
+    }
+
     /// Whether the connection ended before [`Questions::SIZES`] were answered.
     pub fn are_cut_off(&self) -> bool {
         self.cut_off.is_some()
@@ -95,6 +150,7 @@ impl Answers {
             memory: Err(late()),
             disk_reads: None,
             cut_off: Some(CutOff::AtMemory),
+            repeats_sizes: false,
         }
     }
 
@@ -286,8 +342,27 @@ pub(super) async fn query_memory_size(connection: &mut Connection<'_>) -> QueryR
 pub(super) async fn collect(mut connection: Connection<'_>, questions: Questions) -> Answers {
     let balloon_stats = r#"{"path":"/machine/peripheral/balloon0","property":"guest-stats"}"#;
     // The most important queries are the first, in case that the time is too short for all.
-    let status = connection.query("query-status", None).await;
-    let guest_stats = connection.next_query("qom-get", Some(balloon_stats)).await;
+    let parse_stats =
+        |answer| unless_no_device(answer).map(|raw: Option<RawStats>| raw.map(GuestStats::from));
+    let (status, guest_stats) = match questions
+        .at_rest
+        .filter(|_| questions.are_only_about_memory())
+    {
+        Some(rest) => {
+            let guest_stats = parse_stats(connection.query("qom-get", Some(balloon_stats)).await);
+            if matches!(&guest_stats, Ok(Some(stats)) if stats.total == Some(rest.total)) {
+                return rest.with(guest_stats);
+            }
+            (
+                connection.next_query("query-status", None).await,
+                guest_stats,
+            )
+        }
+        None => (
+            connection.query("query-status", None).await,
+            parse_stats(connection.next_query("qom-get", Some(balloon_stats)).await),
+        ),
+    };
     let balloon: QueryResult<Option<Balloon>> =
         unless_no_device(connection.next_query("query-balloon", None).await);
     let total = balloon.as_ref().ok().and_then(|it| it.as_ref()?.max_mem);
@@ -300,7 +375,7 @@ pub(super) async fn collect(mut connection: Connection<'_>, questions: Questions
     let cut_off = connection.is_closed().then_some(CutOff::AtMemory);
     let vcpus = match questions.vcpus {
         true => parse_answer(connection.next_query("query-cpus-fast", None).await),
-        false => Err("QEMU was not asked for its vCPUs".to_owned()),
+        false => Err(VCPUS_NOT_ASKED.to_owned()),
     };
     let cut_off = cut_off.or(connection.is_closed().then_some(CutOff::AtVcpus));
     let disks: Option<QueryResult<Vec<Disk>>> = match questions.disk_reads {
@@ -326,9 +401,10 @@ pub(super) async fn collect(mut connection: Connection<'_>, questions: Questions
         status: parse_answer(status),
         vcpus,
         balloon,
-        guest_stats: unless_no_device(guest_stats).map(|raw: Option<RawStats>| raw.map(Into::into)),
+        guest_stats,
         memory,
         cut_off,
+        repeats_sizes: false,
     }
 }
 

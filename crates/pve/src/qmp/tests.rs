@@ -439,3 +439,42 @@ async fn disk_reads_are_the_sum_of_all_disks_and_their_failure_keeps_the_other_a
     );
     assert!(answers.guest_stats.is_ok() && answers.memory.is_ok());
 }
+
+#[tokio::test]
+async fn a_guest_at_rest_is_asked_for_its_sizes_only_if_its_total_changes() {
+    let first = monitor(&greeting(), recorded_101());
+    let mut questions = Questions {
+        memory: Some(MemorySize {
+            base: Mib(1024),
+            plugged: Mib(1024),
+            virtio_mem: None,
+        }),
+        ..Questions::default()
+    };
+    let whole = query_monitor_for(questions, &first.socket, LONG)
+        .await
+        .unwrap();
+    questions.at_rest = whole.at_rest();
+    for (total, asked) in [
+        (None, &["qom-get"][..]),
+        (Some(1 << 30), &["qom-get", "query-status", "query-balloon"]),
+    ] {
+        let mut script = recorded_101();
+        script.swap(1, 2);
+        if let Some(total) = total {
+            let mut line: Value = serde_json::from_str(&script[1]).unwrap();
+            line["return"]["stats"]["stat-total-memory"] = json!(total);
+            script[1] = answer(&line);
+        }
+        let monitor = monitor(&greeting(), script);
+        let answers = query_monitor_for(questions, &monitor.socket, LONG)
+            .await
+            .unwrap();
+        assert_eq!(monitor.asked.await.unwrap()[1..], *asked);
+        assert_eq!(answers.repeats_sizes, total.is_none());
+        assert_eq!(
+            (answers.allocated(), &answers.status),
+            (whole.allocated(), &whole.status)
+        );
+    }
+}

@@ -454,6 +454,7 @@ fn answers(qemu: &Qemu, last_update: Option<Moment>, available: Option<Mib>) -> 
         })),
         memory: Ok(memory_size(qemu)),
         cut_off: None,
+        repeats_sizes: false,
         ..Answers::timed_out()
     }
 }
