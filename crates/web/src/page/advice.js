@@ -27,6 +27,9 @@ export function noAdvice(guest, resource) {
   if (code === 'held_below') return `the configured size is enough, but the guest has less ${NAMES[resource]} than that`;
 }
 
+/** The recommended size, if it is above the configured one. `rightsize` does not set it for a guest that the agent grows. @param {Guest['cpu']} need */
+export const largerSize = ({size, configured}) => size != null && configured != null && size > configured && size;
+
 /** The recommended sizes that differ from the configured ones, with a mark if they are pending or provisional. @param {{guest: Guest}} props */
 export function RecommendedSize({guest}) {
   const sizes = (/** @type {(resource: Resource) => number | false | null | undefined} */ of) =>
@@ -39,6 +42,8 @@ export function RecommendedSize({guest}) {
   if (advised) return html`<strong title=${title}>${advised}</strong>${pending && html` <span class="tag pending" title=${pending}>pending</span>`}`;
   if (pending) return html`${pending} <span class="tag pending" title="Applies at the next power cycle (qm reboot)">pending</span>`;
   if (early) return html`<span title=${title}>~${early} <span class="tag">${from ? `from ${day(from)}` : 'provisional'}</span></span>`;
+  const larger = sizes((resource) => !guest.excluded && largerSize(guest[resource]));
+  if (larger) return html`<span title=${title || 'The fixed size that the guest would need without the agent'}>${larger}</span>`;
   const earlier = sizes((resource) => guest.rightsized?.[resource]?.from);
   if (guest.excluded) return html`<span class="tag" title="select.exclude or the tag no-autoscale">excluded</span>`;
   const isKnown = !['unknown', 'stopped', 'starved'].includes(guest.verdict);

@@ -1,4 +1,4 @@
-// The timeline of one resource: need, allocation and limits, with marks for the events.
+// The timeline of one resource: need, allocation, configured size and limits, with marks for the events.
 
 import {html, useEffect, useLayoutEffect, useMemo, useRef, useState} from './preact.js';
 import {now} from './live.js';
@@ -43,7 +43,7 @@ export function useScheme() {
  * `series` is a column of `history`, `events` are the marked events, and `onZoom` gets the selected time span in
  * seconds.
  */
-export function Chart({label, times, series, limits, events, onZoom}) {
+export function Chart({label, times, series, limits, configured, events, onZoom}) {
   const box = useRef();
   const drawn = useRef();
   const scheme = useScheme();
@@ -51,7 +51,7 @@ export function Chart({label, times, series, limits, events, onZoom}) {
   const [chosen, setChosen] = useState(Infinity);
   const bounds = useMemo(() => limitsOf(times, series, limits), [times, series, limits.min, limits.max]);
   useLayoutEffect(() => {
-    const plot = draw(box.current, {times, series, bounds, events, onZoom, setTip});
+    const plot = draw(box.current, {times, series, bounds, configured, events, onZoom, setTip});
     drawn.current = plot;
     const fit = new ResizeObserver(() => plot.setSize({width: box.current.clientWidth, height: box.current.clientHeight}));
     fit.observe(box.current);
@@ -59,7 +59,7 @@ export function Chart({label, times, series, limits, events, onZoom}) {
       fit.disconnect();
       plot.destroy();
     };
-  }, [times, series, bounds, events, scheme]);
+  }, [times, series, bounds, configured, events, scheme]);
   const needs = series.need.filter((need) => need != null);
   const spread = needs.length
     ? `needs ${size(series.unit, Math.min(...needs))} to ${amount(series.unit, Math.max(...needs))}`
@@ -79,6 +79,7 @@ export function Chart({label, times, series, limits, events, onZoom}) {
     ${tip && html`<div class="tip" aria-hidden="true">${tip.map((line) => html`<p>${line}</p>`)}</div>`}
     <figcaption>
       <span class="key need">Need</span><span class="key peak">Peak</span><span class="key has">Allocation</span>
+      ${configured != null && html`<span class="key configured">Configured now</span>`}
       ${bounds.isKnown && html`<span class="key limit">${bounds.isPast ? 'Limits' : 'Limits now'}</span>`}
       ${event && html`<span>▲ grew ▼ shrank ◆ command ! problem</span>`}
       <details>
@@ -127,9 +128,9 @@ function Table({label, times, series, events}) {
   </div>`;
 }
 
-function draw(box, {times, series, bounds: {min, max}, events, onZoom, setTip}) {
+function draw(box, {times, series, bounds: {min, max}, configured, events, onZoom, setTip}) {
   const [ink, line, need, has, peak] = ['soft', 'line', 'need', 'has', 'peak'].map(colour);
-  const most = Math.max(...max, ...series.has, ...series.peak) || 1;
+  const most = Math.max(configured ?? 0, ...max, ...series.has, ...series.peak) || 1;
   const scale = enlarged();
   const steps = uPlot.paths.stepped({align: 1});
   const axis = {stroke: ink, grid: {stroke: line, width: 1}, ticks: {show: false}, font: `${12 * scale}px system-ui`};
@@ -162,6 +163,8 @@ function draw(box, {times, series, bounds: {min, max}, events, onZoom, setTip}) 
         {},
         {...limit},
         {...limit},
+        // This line is wider than that of the allocation, which often lies on it.
+        {stroke: colour('configured'), width: 5, points: {show: false}},
         {paths: steps, stroke: has, width: 2, fill: `color-mix(in srgb, ${has} 12%, transparent)`, points: {show: false}},
         {paths: steps, stroke: peak, width: 1, points: {show: false}},
         {paths: steps, stroke: need, width: 2, fill: `color-mix(in srgb, ${need} 25%, transparent)`, points: {show: false}},
@@ -178,7 +181,7 @@ function draw(box, {times, series, bounds: {min, max}, events, onZoom, setTip}) 
         setCursor: [(plot) => setTip(tooltipAt(plot, marks, {times, step, series}))],
       },
     },
-    [[...times, end], ...[max, min, series.has, series.peak, series.need].map(toEnd)],
+    [[...times, end], ...[max, min, times.map(() => configured ?? null), series.has, series.peak, series.need].map(toEnd)],
     box,
   );
 }

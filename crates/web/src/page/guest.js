@@ -4,6 +4,7 @@ import {html, useMemo, useState} from './preact.js';
 import {now, useData} from './live.js';
 import {Chart} from './chart.js';
 import {Hints, Order, resourceOf} from './actions.js';
+import {configuredSize} from './data.js';
 import {useLatest} from './latest.js';
 import {OfGuest} from './ledger.js';
 import {Limits} from './limits.js';
@@ -11,7 +12,7 @@ import {Older} from './pages.js';
 import {Recommendation} from './recommendations.js';
 import {SizeCard} from './sizecard.js';
 import {Verdict} from './verdicts.js';
-import {Events, Failure, Reading, Time, TextWithCommands, amount, clock, named, place, range, sentence, size, tagged} from './show.js';
+import {Events, Failure, Reading, Time, TextWithCommands, amount, clock, named, place, sentence, size, tagged} from './show.js';
 
 /** The time spans that the user can select, in seconds. */
 const SPANS = {hour: 3600, '6 hours': 21600, day: 86400, week: 604800, month: 2678400, year: 31622400};
@@ -33,7 +34,7 @@ export function Guest({vm, guest, query, live}) {
     html`<section class="card"><h2>Recommended changes</h2><ul class="plain">
       ${own.map((one) => html`<${Recommendation} key=${resourceOf(one)} one=${one} may=${may} refresh=${live.refresh} />`)}
     </ul></section>`}
-    <${Timeline} vm=${vm} query=${query} news=${live.news} minute=${live.at?.slice(0, 16)} />
+    <${Timeline} vm=${vm} guest=${guest} query=${query} news=${live.news} minute=${live.at?.slice(0, 16)} />
     <div class="cards">
       <section class="card">
         <h2>Recent events</h2>
@@ -70,7 +71,7 @@ addEventListener('hashchange', ({oldURL}) => (list = /#\/(cluster)?(\?.*)?$/.exe
 export const Back = () => html`<p><a href=${list}>← All guests</a></p>`;
 
 /** Both resources in the time span of the address: `?span=week`, or `?from=…&to=…` in seconds. */
-export function Timeline({vm, query, news, minute}) {
+export function Timeline({vm, guest, query, news, minute}) {
   const span = SPANS[query.get('span')] ? query.get('span') : 'day';
   const zoom = query.get('from') && query.get('to');
   const [path, marks] = useMemo(() => {
@@ -101,11 +102,11 @@ export function Timeline({vm, query, news, minute}) {
     ${shown?.missing?.filter(({no_agent}) => !no_agent).map(({node, why}) => html`<p class="soft" role="status" key=${node}>The data from ${node} is missing (${why}).</p>`)}
     ${events?.length == MARKS && html`<p class="soft" role="status">Only the last ${MARKS} events of this time have marks.</p>`}
     ${['cpu', 'memory'].map(
-      (resource) => html`<${Resource} key=${resource} ...${{vm, resource, events, onZoom}} storedTimes=${times} stored=${shown?.[resource]} endsNow=${!zoom} trend=${trends?.[resource]} />`,
+      (resource) => html`<${Resource} key=${resource} ...${{vm, resource, events, onZoom}} configured=${guest && configuredSize(guest, resource)} storedTimes=${times} stored=${shown?.[resource]} endsNow=${!zoom} trend=${trends?.[resource]} />`,
     )}`;
 }
 
-function Resource({vm, resource, storedTimes, stored, endsNow, events, trend, onZoom}) {
+function Resource({vm, resource, configured, storedTimes, stored, endsNow, events, trend, onZoom}) {
   const of = vm[resource];
   const {times, series} = useLatest(storedTimes, stored, endsNow, of);
   const label = resource == 'cpu' ? 'CPU' : 'Memory';
@@ -117,12 +118,12 @@ function Resource({vm, resource, storedTimes, stored, endsNow, events, trend, on
       <dl class="facts">
         <div><dt>needs</dt><dd><${Reading} unit=${of.unit} value=${of.need} reading=${of.readings.need} form=${amount} /></dd></div>
         <div><dt>has</dt><dd><${Reading} unit=${of.unit} value=${of.allocation} reading=${of.readings.allocation} form=${amount} /></dd></div>
-        ${of.max != null && html`<div><dt>limits</dt><dd>${range(of.unit, of.min, of.max)}</dd></div>`}
+        ${configured != null && html`<div><dt>configured</dt><dd>${amount(of.unit, configured)}</dd></div>`}
       </dl>
     </div>
     ${isEmpty && html`<p class="soft">No measurements in this time.</p>`}
     ${times?.length > 0 && marks && !isEmpty &&
-    html`<${Chart} label=${`${label} of ${named(vm)}`} times=${times} series=${series} limits=${of} events=${marks} onZoom=${onZoom} />`}
+    html`<${Chart} label=${`${label} of ${named(vm)}`} times=${times} series=${series} limits=${of} configured=${configured} events=${marks} onZoom=${onZoom} />`}
     <${Explained} of=${of} trend=${trend} />
   </section>`;
 }

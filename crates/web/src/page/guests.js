@@ -12,7 +12,7 @@ import {VERDICTS, Verdict, shownVerdict} from './verdicts.js';
 /** @import {FieldEvent, Guest, Resource} from './types.js' */
 
 const load = (/** @type {Guest['cpu']} */ {peak, has}) => (peak && has ? peak / has : 0);
-const excess = (/** @type {Guest} */ {memory}) => Math.max(0, (memory.has ?? 0) - (memory.size ?? Infinity));
+const excess = (/** @type {Guest} */ {memory}) => Math.max(0, Math.min(memory.has ?? 0, memory.configured ?? Infinity) - (memory.size ?? Infinity));
 
 /** The name of each order, and its keys: the largest comes first. @type {Record<string, [string, (guest: Guest) => number[]]>} */
 const ORDERS = {

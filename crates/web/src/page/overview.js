@@ -1,5 +1,5 @@
 // @ts-check
-// The start page: what needs a person, what the node gains, the managed guests, and all guests.
+// The start page: the managed guests, what needs a person, what the node gains, and all guests.
 
 import {html} from './preact.js';
 import {Attention} from './attention.js';
@@ -19,9 +19,10 @@ export function Overview({live, session}) {
   if (!state) return live.problem ? null : html`<${Loading} what="Asking the agent" />`;
   const recommended = state.vms.map((vm) => `${vm.cpu.recommended} ${vm.memory.recommended}`).join();
   const managed = guests?.filter((guest) => guest.managed).length;
-  return html`<div class="summary">
+  return html`<h1 class="node">${session.node} ${guests && html`<small class="soft">${counted(guests.length, 'guest')}, ${managed || 'none'} managed</small>`}</h1>
+    ${guests && html`<${Ranges} guests=${guests} />`}
+    <div class="summary">
       <section class="card">
-        <h1>${session.node} ${guests && html`<small class="soft">${counted(guests.length, 'guest')}, ${managed || 'none'} managed</small>`}</h1>
         <${Attention} state=${state} guests=${guests} />
         <${Recommendations} news=${`${news} ${recommended}`} refresh=${refresh} />
         ${guests && html`<${Verdicts} guests=${guests} />`}
@@ -31,6 +32,6 @@ export function Overview({live, session}) {
         ${overview ? html`<${Gain} nodes=${[{overview, guests}]} more=${overview.more_guests} />` : !problem && html`<${Loading} what="Measuring all guests" />`}
       </section>
     </div>
-    ${guests && html`<${Ranges} guests=${guests} /><${Guests} guests=${guests} />`}
+    ${guests && html`<${Guests} guests=${guests} />`}
     ${overview?.report.notes.map((note) => html`<p class="soft" key=${note}>${note}</p>`)}`;
 }

@@ -2,7 +2,7 @@
 // The first card on the page of a guest: how much of its configured size it has and why, then the advice and its actions.
 
 import {html} from './preact.js';
-import {findings} from './advice.js';
+import {findings, largerSize} from './advice.js';
 import {Actions} from './bulk.js';
 import {NAMES, RESOURCES, UNITS, configuredSize, shownSize} from './data.js';
 import {RangeBar} from './ranges.js';
@@ -25,6 +25,7 @@ function cause({state, managed, rightsized}, resource, excess) {
   const change = `The agent has ${excess > 0 ? 'added' : 'removed'} ${difference}`;
   if (codes.includes('outside_limits')) return `${change} to keep the guest within its minimum and maximum.`;
   if (excess > 0 && codes.includes('hinted')) return `${change} because a hint asked for more.`;
+  if (excess > 0 && codes.some((code) => ['cache_too_small', 'keeps_cache'].includes(code))) return `${change} for the page cache of the guest.`;
   if (excess > 0 && why) return `${change} because the guest needed more.`;
   if (excess < 0 && codes.some((code) => ['calmed_down', 'below_threshold', 'unused_after_rise'].includes(code))) return `${change} because the guest needed less.`;
   // Another program can have set the size, and the last change of CPU is unknown after a restart of the agent.
@@ -62,6 +63,7 @@ export function SizeCard({guest, heading, only}) {
           <${Range} range=${guest.state?.ranges?.find((range) => range.resource === resource)} />
           <${PresentSize} guest=${guest} resource=${resource} />
           ${guest[resource].advised && html`<strong>Recommended: ${amount(UNITS[resource], guest[resource].advised)}. </strong>`}
+          ${!guest[resource].advised && !guest.excluded && largerSize(guest[resource]) && `Recommended as a fixed size: ${amount(UNITS[resource], guest[resource].size)}. `}
           <span class="soft"><${TextWithCommands} text=${findings(guest, resource)} /></span>
         </dd>`)}
     </dl>

@@ -82,8 +82,9 @@ function maximum(guest, resource, input) {
   return input[resource] ?? (proposed && proposed > (guest[resource].maximum ?? guest.state?.[resource].max ?? 0) ? String(proposed / size) : '');
 }
 
-/** Whether the report proposes a higher maximum. @param {Guest} guest */
-export const isTight = (guest) => RESOURCES.some((resource) => guest[resource].grow_to);
+/** Whether the report proposes a higher maximum, or a preparation that is not pending already. @param {Guest} guest */
+export const isTight = (guest) =>
+  RESOURCES.map((resource) => guest[resource]).some(({grow_to: to, maximum: max, ceiling_is_pending: waits}) => to && !(waits && to <= (max ?? 0)));
 
 /** How far the guest will be able to grow: at once, and after a power cycle. @param {Schemas['manage']} answer */
 function plannedGrowth({reach: all}) {

@@ -71,6 +71,10 @@ fn both_pages_show_the_need_the_sizes_and_the_range_during_a_rise() {
     }
     row_has(&["104 erp", "needs 4.", "configured 2,", "configured 4 GiB,"]);
     assert_eq!(browser.barriers(), "");
+    browser.resize(390, 760);
+    let top = browser.run("return document.querySelector('.ranges').getBoundingClientRect().top");
+    assert!(top.as_f64().unwrap() < 250.0, "{top}");
+    browser.picture(&pictures().join("rise-phone.png"), false);
     browser.resize(1280, 760);
     browser.picture(&picture_of_manual("rise"), false);
 
@@ -79,6 +83,8 @@ fn both_pages_show_the_need_the_sizes_and_the_range_during_a_rise() {
     let label = || browser.run("return document.querySelector('.plot')?.ariaLabel");
     eventually("the chart of the CPU is drawn", || label().is_string());
     assert!(label().as_str().unwrap().contains(" to 4."), "{}", label());
+    browser.says("Configured now");
+    browser.says("Recommended as a fixed size: 7");
     assert!(!browser.text().contains("configured 4.1 GiB"));
     browser.picture(&pictures().join("rise-guest.png"), true);
     assert_eq!(browser.complaints(), [""; 0]);
