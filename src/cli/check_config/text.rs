@@ -123,26 +123,27 @@ pub(super) fn print_heading(
     }
 }
 
+/// The settings that a file or a tag has set. The formats for programs have the defaults too.
 pub(super) fn print_table(out: &mut dyn Write, effective: &[Effective]) -> io::Result<()> {
+    let effective = Vec::from_iter(effective.iter().filter(|e| e.from != Origin::BuiltIn));
     let width = |text: fn(&Effective) -> &str, most: usize| {
         let widths = effective.iter().map(|e| text(e).chars().count());
         widths.filter(|width| *width <= most).max().unwrap_or(0)
     };
     let (keys, values) = (width(|e| &e.key, COLUMN), width(|e| &e.value, VALUES));
-    for Effective { key, value, from } in effective {
-        let style = match from {
-            Origin::BuiltIn => Style::new().dimmed(),
-            Origin::Tag | Origin::File { .. } => Style::new(),
-        };
+    for Effective { key, value, from } in &effective {
         let from = from.to_string().replace(&format!(".{key}, "), ", ");
         let (value, long) = match value.chars().count() > VALUES {
             true => ("", format!("    {value}\n")),
             false => (value.as_str(), String::new()),
         };
-        let line = format!("  {key:keys$}  {value:values$}  {style}{from}{style:#}\n{long}");
+        let line = format!("  {key:keys$}  {value:values$}  {from}\n{long}");
         out.write_all(for_terminal(&line).as_bytes())?;
     }
-    Ok(())
+    let others = if effective.is_empty() { "" } else { " other" };
+    let defaults =
+        format!("  All{others} settings have their defaults; `--output-format yaml` lists them.\n");
+    out.write_all(for_terminal(&defaults).as_bytes())
 }
 
 /// The windows of the schedule, one line each. Open windows are bold.

@@ -96,7 +96,8 @@ fn the_test_sends_the_summary_now_without_an_agent_and_notes_nothing() {
     assert_eq!(message["events"][0]["guests"], 1);
     assert!(!node.path(MARKER).exists());
 
-    let checked = node.agent(["check-config"]).succeeded().stdout;
+    let checked = node.agent(["check-config", "--output-format", "json"]);
+    let checked = checked.succeeded().stdout;
     for shown in [
         "monday 08:00",
         "notify.channels.hook.type",
