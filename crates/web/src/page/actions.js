@@ -102,9 +102,7 @@ export function Hints({vm, may, after}) {
   const set = (name) => (e) => setGiven({...given, [name]: e.target.value});
   const most = vm[resource]?.max;
   const body = {for: +given.lasts, reason: given.reason, [resource]: resource == 'cpu' ? +given.size : Math.round(given.size * 1024)};
-  return html`<section class="card">
-    <h2>Hints</h2>
-    <p class="soft">A hint is a temporary minimum, for example before a large job. It cannot exceed the maximum of ${named(vm)}.</p>
+  const content = html`<p class="soft">A hint is a temporary minimum, for example before a large job. It cannot exceed the maximum of ${named(vm)}.</p>
     <ul class="plain">
       ${hints.map(
         (hint) => html`<li class="recommendation" key=${hint.by + hint.name + JSON.stringify(hint.at_least)}>
@@ -130,8 +128,9 @@ export function Hints({vm, may, after}) {
         </select></label>
       <label class="wide">Reason <input maxlength="200" placeholder="nightly build" value=${given.reason} onInput=${set('reason')} /></label>
       <${Order} label="Give hint" path=${`${place(vm)}/hints`} body=${body} answerText=${() => 'The hint is active'} after=${after} />
-    </div>`}
-  </section>`;
+    </div>`}`;
+  if (!hints.length) return html`<details class="soft"><summary>Give a hint</summary>${content}</details>`;
+  return html`<section class="card"><h2>Hints</h2>${content}</section>`;
 }
 
 /** The button and the dialog that pause the node or the cluster. */
