@@ -243,6 +243,14 @@ impl Node {
         self.read(&format!("etc/pve/local/qemu-server/{id}.conf"))
     }
 
+    /// The `oom_score_adj` of the VM's QEMU.
+    #[track_caller]
+    pub fn oom_score(&self, id: u32) -> String {
+        let pid = self.read(&format!("run/qemu-server/{id}.pid"));
+        let score = self.read(&format!("proc/{}/oom_score_adj", pid.trim()));
+        score.trim().to_owned()
+    }
+
     /// Sets or removes an option in the active part of the VM's configuration file, without Proxmox VE.
     pub fn set_conf(&self, id: u32, key: &str, value: Option<&str>) {
         let text = self.read(&format!("etc/pve/local/qemu-server/{id}.conf"));

@@ -141,11 +141,9 @@ fn a_plug_during_a_migration_is_no_error_and_follows_right_afterwards() {
 fn a_grown_vm_counts_with_its_plugged_memory_while_it_arrives() {
     let node = Node::shaped(
         |scenario| {
-            drop(
-                scenario
-                    .others
-                    .insert("pve2".to_owned(), Default::default()),
-            )
+            scenario
+                .others
+                .insert("pve2".to_owned(), Default::default());
         },
         [],
     );
@@ -169,6 +167,24 @@ fn an_auto_ballooned_vm_gets_zero_shares_before_anything_is_plugged() {
     assert_eq!(next(&node, "shares").as_deref(), Some("0"));
     node.rise_to(5000.0);
     assert_eq!(next(&node, "memory").as_deref(), Some("4096"));
+}
+
+#[test]
+fn a_pause_unplugs_unused_growth_and_puts_the_oom_score_back() {
+    let (node, daemon) = grown(stock(), 6000.0);
+    eventually("the OOM killer would end the grown VM", || {
+        node.oom_score(101) == "990"
+    });
+    reload(&node, &daemon, &FILE.replace("down: 3s", "down: 1h"));
+    node.fall();
+    daemon.eventually("the agent has seen the fall", |state| {
+        let need = state["vms"][0]["memory"]["need"].as_f64();
+        need.is_some_and(|need| need < 2000.0)
+    });
+    node.agent(["pause"]).succeeded();
+    eventually("the VM has its size and the usual score", || {
+        node.vm(101).plugged_mib == 0 && node.oom_score(101) == "0"
+    });
 }
 
 #[test]

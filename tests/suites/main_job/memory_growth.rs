@@ -107,7 +107,7 @@ fn node_after_a_job() -> (Node, crate::support::Daemon) {
         node.vm(101).balloon_mib > 2200 && node.ct(200).memory_mib > 2200.0
     });
     eventually("the OOM killer would end the grown VM", || {
-        [101, 102].map(|id| oom_score(&node, id)) == ["990", "0"]
+        [101, 102].map(|id| node.oom_score(id)) == ["990", "0"]
     });
     node.set_load(101, |load| load.memory_mib = Curve::Constant(500.0));
     node.load_ct(200, |load| load.memory_mib = Curve::Constant(300.0));
@@ -120,13 +120,6 @@ fn node_after_a_job() -> (Node, crate::support::Daemon) {
     (node, daemon)
 }
 
-fn oom_score(node: &Node, vm: u32) -> String {
-    let read = |path: String| std::fs::read_to_string(node.path(&path)).unwrap();
-    let pid = read(format!("run/qemu-server/{vm}.pid"));
-    let score = read(format!("proc/{}/oom_score_adj", pid.trim()));
-    score.trim().to_owned()
-}
-
 fn have_configured_sizes(node: &Node) -> bool {
     node.vm(101).balloon_mib == 2048 && node.ct(200).memory_mib == 2048.0
 }
@@ -136,7 +129,7 @@ fn a_pause_takes_back_unused_growth_and_the_oom_score() {
     let (node, _daemon) = node_after_a_job();
     node.agent(["pause"]).succeeded();
     eventually("the guests have their sizes", || {
-        have_configured_sizes(&node) && oom_score(&node, 101) == "0"
+        have_configured_sizes(&node) && node.oom_score(101) == "0"
     });
 }
 
