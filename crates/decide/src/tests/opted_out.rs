@@ -57,6 +57,21 @@ fn a_guest_that_is_not_selected_has_no_verdict_and_is_forgotten_at_its_size() {
 }
 
 #[test]
+fn a_guest_with_the_agents_balloon_is_not_forgotten_while_a_larger_memory_is_pending() {
+    let mut harness = reduced();
+    harness.vm(101).tags.clear();
+    let size = harness.vm(101).memory.allocated().get().unwrap();
+    harness.vm(101).configured_options.memory = size;
+    harness.vm(101).memory.balloon.most = Some(Mib::gib(16));
+    harness.tick();
+    assert_eq!(harness.learned.possibly_reduced().count(), 1);
+
+    harness.vm(101).configured_options.memory = Mib::gib(16);
+    harness.vm(101).memory.balloon.most = None;
+    assert_eq!(memory_targets(&mut harness), [Amount::Memory(Mib::gib(16))]);
+}
+
+#[test]
 fn a_size_that_the_agent_has_only_recommended_stays() {
     let mut harness = Harness::with_vms([vm(101)]);
     harness.profile().mode = Mode::Recommend;
