@@ -3,15 +3,22 @@
 //!
 //! All functions take the proposals for one resource.
 
-use vm_autoscale_model::{Amount, GuestKind, Reason, ReclaimCause, Size};
+use vm_autoscale_model::{Amount, GuestKind, Reason, ReclaimCause, Resource, Size};
 
 use crate::guest::adjustment::{Adjustment, GrowReason, worthwhile};
 use crate::guest::proposal::Proposal;
 
-/// The allocation that the planned shrinks take from VMs.
+/// The allocation that the planned shrinks free. Of a container, the node counts only the memory above its configured size.
 pub(super) fn planned_shrinks(proposals: &[&mut Proposal]) -> Size {
-    let vms = proposals.iter().filter(|p| p.kind == GuestKind::Qemu);
-    vms.map(|p| (-p.allocation_delta()).max(Size::ZERO)).sum()
+    let freed = |p: &Proposal| {
+        let counted = match (p.kind, p.verdict.resource, &p.adjustment) {
+            (GuestKind::Qemu, ..) => Size::INFINITE,
+            (_, Resource::Memory, Some(it)) => it.current - it.configured,
+            _ => Size::ZERO,
+        };
+        (-p.allocation_delta()).min(counted).max(Size::ZERO)
+    };
+    proposals.iter().map(|p| freed(p)).sum()
 }
 
 /// One of the guests among which a resource is divided.
