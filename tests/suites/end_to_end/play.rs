@@ -110,7 +110,7 @@ fn two_commands_give_every_guest_its_size_and_the_undo_restores_every_file() {
         cycle
         await '! vm-autoscale report --csv | grep ,starved, && vm-autoscale rightsize --all'
         qm config 118 | grep ^memory
-        qm config 117 | awk '/^balloon/ {print ($2 >= 6144 ? "at least 6 GiB" : $0)}'
+        qm config 117 | grep ^memory
         tr , '\n' <$PVE_SIM_ROOT/var/lib/pve-sim/truth.json | grep 'oom_kills":[1-9]'
         grep 'by hand' $PVE_SIM_ROOT/var/lib/pve-sim/agent.log
         vm-autoscale release --all >&2
@@ -120,7 +120,7 @@ fn two_commands_give_every_guest_its_size_and_the_undo_restores_every_file() {
         files | diff $PVE_SIM_ROOT/before -
     "#;
     let (text, printed) = play(&[], script);
-    let expected = "the preview ends with 3\nmemory: 8192\nat least 6 GiB\n";
+    let expected = "the preview ends with 3\nmemory: 8192\nmemory: 6144\n";
     assert_eq!(text, expected, "{printed}");
 }
 

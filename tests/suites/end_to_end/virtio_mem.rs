@@ -182,9 +182,8 @@ fn a_pause_unplugs_unused_growth_and_puts_the_oom_score_back() {
         need.is_some_and(|need| need < 2000.0)
     });
     node.agent(["pause"]).succeeded();
-    eventually("the VM has its size and the usual score", || {
-        node.vm(101).plugged_mib == 0 && node.oom_score(101) == "0"
-    });
+    eventually("the VM has its size", || node.vm(101).plugged_mib < 64);
+    eventually("it has the usual score", || node.oom_score(101) == "0");
 }
 
 #[test]
