@@ -25,8 +25,9 @@ pub(super) fn beyond_safe_limit(state: &State) -> Option<Finding> {
              their size.".to_owned()
         }
         Protection::Reserve => format!(
-            " {swap} of swap space on the node raise the limit to at most {}.",
-            safe_overcommit(Protection::Swap)
+            " {swap} of swap space on the node, together with `vm-autoscale prepare VMID --deflate-on-oom` for all managed Linux VMs, \
+             raise the limit to at most {}.",
+            safe_overcommit(Protection::SwapAndDeflateOnOom)
         ),
         Protection::Swap => format!(
             " `vm-autoscale prepare VMID --deflate-on-oom` for all managed Linux VMs raises the limit to at most {}.",

@@ -13,9 +13,9 @@ const RECLAIMABLE: f64 = 0.5;
 /// The largest safe ratio of the configured sizes to the node's memory for VMs. docs/dev/measurements.md has the measurements.
 pub fn safe_overcommit(protection: Protection) -> f64 {
     match protection {
-        Protection::Reserve => 1.1,
-        Protection::Swap => 1.2,
-        Protection::SwapAndDeflateOnOom => 1.3,
+        // Swap space saves the node, but not a fast program in a reduced VM.
+        Protection::Reserve | Protection::Swap => 1.05,
+        Protection::SwapAndDeflateOnOom => 1.2,
     }
 }
 

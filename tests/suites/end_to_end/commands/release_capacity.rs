@@ -173,7 +173,7 @@ fn doctor_warns_and_names_swap_only_beyond_the_safe_limit() {
         let text = node.agent(["doctor"]).stdout;
         Vec::from_iter(text.split_whitespace())
             .join(" ")
-            .contains("4 GiB of swap space on the node raise the limit")
+            .contains("4 GiB of swap space on the node, together with")
     };
     assert!(warns());
     node.qm(["stop", "104"]).succeeded();

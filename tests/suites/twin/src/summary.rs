@@ -20,7 +20,7 @@ impl Summary<'_> {
         write!(f, "{name:<38}")?;
         self.0
             .iter()
-            .try_for_each(|(_, runs)| write!(f, "{:>14}", cell(runs)))?;
+            .try_for_each(|(_, runs)| write!(f, "{:>16}", cell(runs)))?;
         writeln!(f)
     }
 
@@ -75,7 +75,7 @@ impl fmt::Display for Summary<'_> {
         write!(f, "{:<38}", "with the agent (without it)")?;
         self.0
             .iter()
-            .try_for_each(|(heading, _)| write!(f, "{heading:>14}"))?;
+            .try_for_each(|(heading, _)| write!(f, "{heading:>16}"))?;
         writeln!(f)?;
         self.sum(f, "days", |_| 1)?;
         self.both(f, "  with a loss", |findings| findings.has_loss().into())?;
