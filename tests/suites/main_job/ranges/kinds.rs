@@ -114,8 +114,8 @@ fn got(node: &Node, id: u32) -> Got {
     let vm = node.vm(id);
     Got {
         cores: vm.cpu_limit.unwrap_or(f64::MAX).min(vm.vcpus_online.into()),
-        // A few blocks stay after an unplug.
-        memory: vm.balloon_mib + vm.plugged_mib.min(vm.requested_mib),
+        // The balloon of a booting guest is still empty, and a few blocks stay after an unplug.
+        memory: vm.balloon_mib.min(vm.balloon_target_mib) + vm.plugged_mib.min(vm.requested_mib),
         // The page structures of plugged memory are a part of the total.
         usable: vm.total_mib - 300.0 - vm.plugged_mib as f64 / 60.0,
         kills: vm.oom_kills,
