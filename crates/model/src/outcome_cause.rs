@@ -77,6 +77,8 @@ pub enum OutcomeCause {
     },
     /// QEMU has the new target of the balloon, and the guest has not followed it.
     TargetIgnored,
+    /// The same, but the guest has stopped sending statistics too, as during its reboot.
+    GuestSilent,
     /// The guest cannot unplug this much memory now.
     StaysPlugged(Mib),
     /// The command for this kind of guest reported success, and the value did not move.

@@ -138,6 +138,28 @@ fn a_plug_during_a_migration_is_no_error_and_follows_right_afterwards() {
 }
 
 #[test]
+fn a_reboot_inside_during_a_plug_is_no_refusal() {
+    let node = Node::with([stock()]);
+    let daemon = node.with_virtio_mem();
+    node.await_test_of_virtio_mem();
+    node.speed(1.0);
+    node.behave(101, |guest| guest.boot_s = 20.0);
+    // The lock keeps the plug from ending before the reboot.
+    node.set_conf(101, "lock", Some("migrate"));
+    node.set_load(101, |load| load.memory_mib = Curve::Constant(3700.0));
+    eventually("the agent asks for memory", || {
+        node.vm(101).requested_mib > 0
+    });
+    node.reboot_inside(101);
+    node.set_conf(101, "lock", None);
+    eventually("the guest has booted and plugged", || {
+        let vm = node.vm(101);
+        !vm.booting && vm.plugged_mib > 0
+    });
+    assert_no_alarm(&daemon);
+}
+
+#[test]
 fn a_grown_vm_counts_with_its_plugged_memory_while_it_arrives() {
     let node = Node::shaped(
         |scenario| {

@@ -1,10 +1,12 @@
 //! A stock Debian 12 scales from the configuration file alone. All sizes are read inside the guest.
 
+use std::time::Duration;
+
 use nix::sys::signal::Signal;
 
 use crate::guests::eventually;
 use crate::support::guest::{Serial, turn_of_debian};
-use crate::support::{Daemon, Node, Vm};
+use crate::support::{Daemon, Node, Vm, pause};
 
 const FILE: &str = "\
 select:
@@ -135,7 +137,12 @@ fn grows_through_virtio_mem(machine: &str) {
     assert!((1800..2048).contains(&size), "{size}");
 
     let speed = outgrow(&mut guest, &daemon);
-    let grown = guest.meminfo("MemTotal");
+    // A scale-up that the reset overtakes would give the guest another size.
+    let mut grown = 0;
+    eventually("the rise is over", || {
+        pause(Duration::from_secs(5));
+        std::mem::replace(&mut grown, guest.meminfo("MemTotal")) == grown
+    });
     drop(guest);
     node.monitor(101).get("system_reset", serde_json::json!({}));
     let mut guest = Serial::connect_to_shell(&serial);

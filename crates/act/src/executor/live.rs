@@ -32,6 +32,9 @@ const FILES_BEFORE: Duration = Duration::from_millis(20);
 /// The wait for the files after the guest has got its memory.
 const FILES_AFTER: Duration = Duration::from_secs(1);
 
+/// The time of three polls for the statistics of a guest (QemuServer.pm: vm_start_nolock).
+const STATISTICS_WITHIN: Duration = Duration::from_secs(6);
+
 /// The interval at which a shrinking, auto-ballooned VM gets its target again.
 const REPEAT_TARGET: Duration = Duration::from_secs(1);
 
@@ -184,7 +187,7 @@ impl Executor {
         let (ran, guest) = (CommandResult::Returned, GuestReaction::UsesAll);
         let outcome = match judge(change, &ran, &read_back, &guest, false) {
             Outcome::Refused(_) if change.method.moves_balloon() => {
-                Outcome::Refused(OutcomeCause::TargetIgnored)
+                self.ignored_target(change.vm).await
             }
             outcome => super::unless_moving(outcome, is_moving),
         };
@@ -201,6 +204,19 @@ impl Executor {
             _ => outcome,
         };
         (outcome, read_back)
+    }
+
+    /// The outcome of a change that the guest of `vm` has not followed. A reboot is no refusal, and a driver that stays silent gets a
+    /// warning of its own.
+    async fn ignored_target(&self, vm: VmId) -> Outcome {
+        let answers = qmp::query_guest_memory(&self.layout.qmp_socket(vm)).await;
+        let statistics = answers.ok().and_then(|it| it.guest_stats.ok().flatten());
+        let is_old = |at| clock::now().since(at) > STATISTICS_WITHIN;
+        if statistics.is_some_and(|it| it.last_update.is_none_or(is_old)) {
+            Outcome::Skipped(OutcomeCause::GuestSilent)
+        } else {
+            Outcome::Refused(OutcomeCause::TargetIgnored)
+        }
     }
 
     /// The `outcome` of a `change` by virtio-mem that has not reached its target, or a more exact one. The VM has this `lock`.

@@ -40,6 +40,7 @@ impl fmt::Display for OutcomeCause {
             Self::StillMoving { reached } => write!(f, "the balloon has reached {reached} and is still moving"),
             Self::StaysPlugged(size) => write!(f, "the guest's kernel cannot give up {size} now; the agent tries again later"),
             Self::TargetIgnored => f.write_str("QEMU has the new target, but the guest's driver has not followed it"),
+            Self::GuestSilent => f.write_str("QEMU has the new target, but the guest reboots or does not answer"),
             Self::NoEffect(kind) => write!(f, "{} reported success, but the value did not change", kind.program()),
             Self::Unfinished(why) => write!(f, "{why}; the change can still take effect"),
             Self::WaitsForPowerCycle => f.write_str("the value waits for the next power cycle"),
