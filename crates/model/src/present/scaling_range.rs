@@ -161,7 +161,7 @@ impl ScalingRange {
         let max = self.resource.amount(self.max);
         if self.max <= self.size {
             format!(
-                "has its maximum of {max} (raise it with `manage --max-{}`)",
+                "has its maximum of {max} (raise it with `{}.max`)",
                 self.resource.key()
             )
         } else if self.needs_udev_rule {
