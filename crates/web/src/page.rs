@@ -149,6 +149,8 @@ impl Page {
 
 /// A script or a style sheet with empty lines in place of those that are only a comment. The types are comments, and a sixth of the
 /// page's weight. The browser's messages keep the line numbers of the source, and a library its `/*!` with the licence.
+///
+/// Markup also loses its indentation, which htm ignores. Other lines keep theirs, because they can be YAML.
 fn without_comments(source: &str) -> String {
     let (mut kept, mut in_block) = (String::new(), false);
     for line in source.lines() {
@@ -158,7 +160,8 @@ fn without_comments(source: &str) -> String {
         let is_block = in_block || text == "/**" || is_one_line;
         in_block = is_block && !ends_here;
         if !is_block && !text.starts_with("//") {
-            kept += line;
+            let is_markup = text.starts_with('<') || text.starts_with("${");
+            kept += if is_markup { text } else { line };
         }
         kept.push('\n');
     }
@@ -239,6 +242,7 @@ mod tests {
             without_comments(&format!("{comments}{code}")),
             format!("\n\n\n\n\n{code}")
         );
+        assert_eq!(without_comments("  <p>\n  a: 1\n"), "<p>\n  a: 1\n");
     }
 
     #[test]
