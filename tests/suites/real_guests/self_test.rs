@@ -37,4 +37,5 @@ fn the_self_test_passes_with_a_real_kernel() {
     assert!(log.contains("The self-test passed"), "{log}");
     // The balloon can be slow here, but it must free the node's memory.
     assert!(!log.contains("the node gets all"), "{log}");
+    println!("{log}");
 }
