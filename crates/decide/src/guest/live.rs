@@ -76,6 +76,11 @@ pub(super) fn check_raise(
         .map(|change| Size::from(change.to))
         .chain(state.balloon.rises_to(now).map(Size::from));
     let to = method.position_for(to);
+    // A guest that reboots has nothing plugged, and its last statistics can outlast that. The change would lower its request.
+    let requested = vm.memory.requested_size().map(Size::from);
+    if vm.memory.is_balloon_empty() && requested >= Some(to) {
+        return Err(Reason::InProgress);
+    }
     let is_overtaken = |target: Size| {
         to > target && (under_pressure || needs_more(vm, method, target - state.rise.lead(), 1.0))
     };
