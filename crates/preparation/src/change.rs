@@ -339,6 +339,7 @@ impl Preparation<'_> {
             let is_pending = |option: SizeOption| config.is_pending(option.name());
             let histories = record.histories.get_or_insert_default();
             let history: &mut History = histories.entry(resource).or_default();
+            history.plain_snapshots = history.plain_snapshots_in(file);
             history.is_pending = options(resource).into_iter().any(is_pending);
             if history.is_pending || history.editions.is_empty() {
                 let before = self.state(resource).edition();

@@ -127,8 +127,13 @@ impl GuestFile<'_> {
 
     /// The active values, with those of the agent.
     pub(crate) fn active(&self, resource: Resource) -> Values {
+        Self::active_in(self.lines, resource)
+    }
+
+    /// The active values in `lines`, which can be those of a snapshot.
+    pub(crate) fn active_in(lines: &ConfigLines, resource: Resource) -> Values {
         Self::values(resource, |option| {
-            self.lines.active(option.name()).map(str::to_owned)
+            lines.active(option.name()).map(str::to_owned)
         })
     }
 
@@ -169,10 +174,7 @@ impl GuestFile<'_> {
 
     /// The values in the snapshot that the guest was last rolled back to, or that was last taken of it.
     pub(crate) fn in_parent(&self, resource: Resource) -> Option<Values> {
-        let parent = self.lines.parent()?;
-        Some(Self::values(resource, |option| {
-            parent.active(option.name()).map(str::to_owned)
-        }))
+        Some(Self::active_in(&self.lines.parent()?, resource))
     }
 
     /// The configured options at the next start, with `values`.

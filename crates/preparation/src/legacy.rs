@@ -91,7 +91,7 @@ fn history(record: &Record, file: &GuestFile<'_>, resource: Resource) -> Option<
         }
     }
 
-    let mut history = History::default();
+    let mut history = History::new(file);
     let sides = rightsize.into_iter().flat_map(|it| [&it.before, &it.after]);
     let sides = sides.map(|it| Edition::new(file, it.plain.clone(), it.written.clone()));
     let sides = Vec::from_iter(sides.filter(Edition::is_prepared));

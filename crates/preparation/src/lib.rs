@@ -210,6 +210,7 @@ static NO_HISTORY: History = History {
     editions: Vec::new(),
     is_pending: false,
     generation: None,
+    plain_snapshots: BTreeMap::new(),
 };
 
 fn is_of(record: &Record, file: &GuestFile<'_>) -> bool {
@@ -242,7 +243,7 @@ fn own_record(file: &GuestFile<'_>, stored: &Record, line: &Line) -> (Record, So
         for (resource, editions) in &line.editions {
             histories
                 .entry(*resource)
-                .or_default()
+                .or_insert_with(|| History::new(file))
                 .editions
                 .clone_from(editions);
         }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::file::{GuestFile, Values, agree, are_same, number, options, parse, resource_of};
+use crate::file::{GuestFile, Values, agree, are_same, number, options, parse, resource_of, top};
 use crate::legacy;
 use vm_autoscale_model::{
     Amount, Format, LastBoot, Method, Moment, Resource, SizeOption, SizeValue, Stored, VmId,
@@ -68,6 +68,10 @@ pub(crate) struct History {
     pub(crate) is_pending: bool,
     /// The `vmgenid` with which the VM had the newest edition. A rollback and a restore replace it.
     pub(crate) generation: Option<String>,
+    /// Whether the resource is known to be plain in each snapshot, by `snaptime`. A snapshot that is missing here is newer than the
+    /// last change of this history.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) plain_snapshots: BTreeMap<String, bool>,
 }
 
 /// The options of one resource, as the admin has chosen them and as this program has written them.
@@ -214,6 +218,37 @@ impl Record {
 }
 
 impl History {
+    /// The history of a guest with this `file` whose past is unknown.
+    pub(crate) fn new(file: &GuestFile<'_>) -> Self {
+        Self {
+            plain_snapshots: Self::default().plain_snapshots_in(file),
+            ..Self::default()
+        }
+    }
+
+    /// The value of `plain_snapshots` for the snapshots that are in `file` now. Store it with each change of the history.
+    pub(crate) fn plain_snapshots_in(&self, file: &GuestFile<'_>) -> BTreeMap<String, bool> {
+        let snapshots = file.lines.snapshots();
+        BTreeMap::from_iter(snapshots.map(|(time, lines)| {
+            let is_plain = self.is_plain_in(&lines);
+            (time, is_plain)
+        }))
+    }
+
+    /// Whether the resource is known to be plain in `snapshot`.
+    pub(crate) fn is_plain_in(&self, snapshot: &ConfigLines) -> bool {
+        let (Some(time), Some(newest)) = (snapshot.active("snaptime"), self.editions.last()) else {
+            return false;
+        };
+        self.plain_snapshots.get(time).copied().unwrap_or_else(|| {
+            let running = self.running().unwrap_or(newest);
+            let then = GuestFile::active_in(snapshot, newest.resource());
+            // The agent can have missed a power cycle before the snapshot.
+            let has_started = newest.is_prepared() && are_same(&then, &newest.written);
+            !running.is_prepared() && agree(&then, &running.written, top(&then)) && !has_started
+        })
+    }
+
     /// Makes `edition` the newest one.
     pub(crate) fn push(&mut self, edition: Edition) {
         self.editions

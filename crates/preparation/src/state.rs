@@ -163,6 +163,10 @@ impl<'a> Evidence<'a> {
             history.is_pending &= origin == Origin::Newest && !has_started;
             history.generation.clone_from(&file.config.generation);
             history.push(base);
+            // A new snapshot alone causes no write.
+            if history != *self.history {
+                history.plain_snapshots = self.history.plain_snapshots_in(file);
+            }
         }
         Classified {
             state,
@@ -223,11 +227,15 @@ impl<'a> Evidence<'a> {
             && running.differences(now).iter().all(still_waits)
     }
 
-    /// The edition that a rollback, a restore or a clone has brought. A snapshot has no notes, so if the agent had scaled the VM
-    /// then, this is the newest preparation with its ceiling.
+    /// The edition that a rollback, a restore or a clone has brought. A snapshot has no notes, so if the agent had scaled a
+    /// prepared VM then, this is the newest preparation with its ceiling.
     fn restored(&self) -> Option<&'a Edition> {
         let (file, resource) = (self.file, self.resource);
-        let editions = || self.history.editions.iter().chain(self.noted).rev();
+        let was_plain = (file.lines.parent()).is_some_and(|it| self.history.is_plain_in(&it));
+        let editions = || {
+            let all = self.history.editions.iter().chain(self.noted).rev();
+            all.filter(move |edition| !was_plain || !edition.is_prepared())
+        };
         let (active, noted) = (file.active(resource), file.noted(resource));
         let parent = file.in_parent(resource);
         let then = parent.as_ref().unwrap_or(&active);

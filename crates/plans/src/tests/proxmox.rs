@@ -202,9 +202,10 @@ impl Node {
         options.retain(|line| !line.starts_with('#'));
         self.set("parent", name);
         self.put(&format!(
-            "{}\n[{name}]\n{}\n",
+            "{}\n[{name}]\n{}\nsnaptime: {}\n",
             self.guest().text,
-            options.join("\n")
+            options.join("\n"),
+            self.files.version.get()
         ));
     }
 
@@ -213,7 +214,7 @@ impl Node {
         let text = self.guest().text;
         let snapshots = &text[text.find("\n[s").unwrap()..];
         let options = snapshots.split_once(&format!("[{name}]\n")).unwrap().1;
-        let options = options.lines().take_while(|it| !it.is_empty());
+        let options = options.lines().take_while(|it| !it.starts_with("snaptime"));
         let lines = text.lines().filter(|it| it.starts_with('#')).chain(options);
         self.put(&(Vec::from_iter(lines).join("\n") + "\n" + snapshots));
         self.set("parent", name);

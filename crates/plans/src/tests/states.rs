@@ -261,6 +261,27 @@ fn prepared(config: &str) -> Node {
 }
 
 #[test]
+fn a_rollback_tells_a_plain_vm_from_a_prepared_one_with_the_same_cores() {
+    for vcpus in ["vcpus=1", "vcpus=2", "vcpus=3"] {
+        let node = prepared(ORIGINAL);
+        node.scale(vcpus);
+        node.snapshot("s-prepared");
+        undo(&node);
+        cycle(&node);
+        edit(&node, "cores=4");
+        cycle(&node);
+        node.settle();
+        node.scale(vcpus);
+        node.snapshot("s-plain");
+        for (snapshot, cores) in [("s-plain", 4), ("s-prepared", 2), ("s-plain", 4)] {
+            node.roll_back(snapshot);
+            node.settle();
+            assert_eq!(size(&node).0, cores, "{vcpus}: {}", node.guest().text);
+        }
+    }
+}
+
+#[test]
 fn a_preparation_leaves_the_running_vm_alone_but_ends_auto_ballooning() {
     for (minimum, raised) in [("", None), ("balloon: 1024\n", Some(Mib(4096)))] {
         let node = Node::with_range(&format!("{minimum}{ORIGINAL}"), 64).automatic();

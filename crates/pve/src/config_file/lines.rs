@@ -54,7 +54,19 @@ impl ConfigLines {
 
     /// The options of the snapshot that was last taken or rolled back to (AbstractConfig.pm: snapshot_rollback).
     pub fn parent(&self) -> Option<Self> {
-        let header = format!("[{}]", self.active("parent")?);
+        self.section(&format!("[{}]", self.active("parent")?))
+    }
+
+    /// The options of each snapshot, with its `snaptime`.
+    pub fn snapshots(&self) -> impl Iterator<Item = (String, Self)> {
+        let headers = self.rest.lines().filter(|line| line.starts_with('['));
+        headers.filter_map(|header| {
+            let section = self.section(header.trim_end())?;
+            Some((section.active("snaptime")?.to_owned(), section))
+        })
+    }
+
+    fn section(&self, header: &str) -> Option<Self> {
         let mut lines = self.rest.lines();
         lines.find(|line| line.trim_end() == header)?;
         let section = lines.take_while(|line| !line.starts_with('['));
