@@ -171,13 +171,19 @@ impl Preparation<'_> {
         let (active, before) = (file.active(resource), file.running(resource));
         let may_keep = matches!(timing, Timing::Raise | Timing::Stay);
         let (mut at_start, mut running) = (edition.written.clone(), before.clone());
+        let mut kept = Vec::new();
         for option in options(resource) {
-            if timing == Timing::Adopt && file.starts_scaled(option)
+            // The size in a snapshot can equal the configured one of a later edition, so that the baseline takes it for that.
+            let is_from_snapshot = edition.holder == Some(option)
+                && !file.is_pending(option)
+                && (file.in_parent(resource)).is_some_and(|then| agree(&then, &active, option));
+            if timing == Timing::Adopt && (file.starts_scaled(option) || is_from_snapshot)
                 || (may_keep || agree(&before, &edition.written, option))
                     && keeps_agents_value(file, option, &edition.written, &at_start)
             {
                 at_start = overlay(&at_start, &active, &[option]);
                 running = overlay(&running, &edition.written, &[option]);
+                kept.push(option);
             }
         }
 
@@ -207,7 +213,9 @@ impl Preparation<'_> {
             );
         }
         let mut now = running.clone();
-        now.retain(|option, _| !agree(&running, &before, *option) && !file.is_scaled(*option));
+        now.retain(|option, _| {
+            !agree(&running, &before, *option) && !file.is_scaled(*option) && !kept.contains(option)
+        });
 
         let running = self.running_edition(&running, &live, &edition);
         change.live.extend(live);
@@ -288,8 +296,12 @@ impl Preparation<'_> {
         let (state, running) = (self.state(resource), with_settings(running, live));
         let known = [edition].into_iter().chain(self.recent(resource));
         let mut known = known.filter(|it| are_same(&it.written, &running));
-        let is_unprepared =
-            !state.is_prepared() && self.recent(resource).all(|it| !it.is_prepared());
+        // A rollback can bring values that the baseline has from a preparation.
+        let has_leftovers = matches!(state, State::Incomplete(_))
+            && self.classified(resource).origin == Origin::Restored;
+        let is_unprepared = !state.is_prepared()
+            && !has_leftovers
+            && self.recent(resource).all(|it| !it.is_prepared());
         // An edit that is followed is no edition of its own.
         let is_as_is = |it: &&Edition| matches!(state, State::Edited(edit) if edit.as_is == **it);
         if let Some(known) =
@@ -339,7 +351,7 @@ impl Preparation<'_> {
             let is_pending = |option: SizeOption| config.is_pending(option.name());
             let histories = record.histories.get_or_insert_default();
             let history: &mut History = histories.entry(resource).or_default();
-            history.plain_snapshots = history.plain_snapshots_in(file);
+            history.snapshots = history.snapshots_in(file);
             history.is_pending = options(resource).into_iter().any(is_pending);
             if history.is_pending || history.editions.is_empty() {
                 let before = self.state(resource).edition();

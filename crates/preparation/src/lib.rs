@@ -210,7 +210,7 @@ static NO_HISTORY: History = History {
     editions: Vec::new(),
     is_pending: false,
     generation: None,
-    plain_snapshots: BTreeMap::new(),
+    snapshots: Vec::new(),
 };
 
 fn is_of(record: &Record, file: &GuestFile<'_>) -> bool {

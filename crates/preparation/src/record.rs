@@ -68,10 +68,18 @@ pub(crate) struct History {
     pub(crate) is_pending: bool,
     /// The `vmgenid` with which the VM had the newest edition. A rollback and a restore replace it.
     pub(crate) generation: Option<String>,
-    /// Whether the resource is known to be plain in each snapshot, by `snaptime`. A snapshot that is missing here is newer than the
-    /// last change of this history.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) plain_snapshots: BTreeMap<String, bool>,
+    /// The editions in the VM's snapshots. A snapshot that is missing here is newer than the last change of this history.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) snapshots: Vec<Snapshots>,
+}
+
+/// The snapshots that have the same edition.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Snapshots {
+    /// The `snaptime` of each.
+    times: BTreeSet<String>,
+    /// `None` if it is unknown.
+    edition: Option<Edition>,
 }
 
 /// The options of one resource, as the admin has chosen them and as this program has written them.
@@ -221,32 +229,43 @@ impl History {
     /// The history of a guest with this `file` whose past is unknown.
     pub(crate) fn new(file: &GuestFile<'_>) -> Self {
         Self {
-            plain_snapshots: Self::default().plain_snapshots_in(file),
+            snapshots: Self::default().snapshots_in(file),
             ..Self::default()
         }
     }
 
-    /// The value of `plain_snapshots` for the snapshots that are in `file` now. Store it with each change of the history.
-    pub(crate) fn plain_snapshots_in(&self, file: &GuestFile<'_>) -> BTreeMap<String, bool> {
-        let snapshots = file.lines.snapshots();
-        BTreeMap::from_iter(snapshots.map(|(time, lines)| {
-            let is_plain = self.is_plain_in(&lines);
-            (time, is_plain)
-        }))
+    /// The value of `snapshots` for those that are in `file` now. Store it with each change of the history.
+    pub(crate) fn snapshots_in(&self, file: &GuestFile<'_>) -> Vec<Snapshots> {
+        let mut all: Vec<Snapshots> = Vec::new();
+        for (time, lines) in file.lines.snapshots() {
+            let edition = self.edition_in(&lines);
+            if let Some(same) = all.iter_mut().find(|it| it.edition.as_ref() == edition) {
+                same.times.insert(time);
+            } else {
+                all.push(Snapshots {
+                    times: BTreeSet::from([time]),
+                    edition: edition.cloned(),
+                });
+            }
+        }
+        all
     }
 
-    /// Whether the resource is known to be plain in `snapshot`.
-    pub(crate) fn is_plain_in(&self, snapshot: &ConfigLines) -> bool {
-        let (Some(time), Some(newest)) = (snapshot.active("snaptime"), self.editions.last()) else {
-            return false;
-        };
-        self.plain_snapshots.get(time).copied().unwrap_or_else(|| {
-            let running = self.running().unwrap_or(newest);
-            let then = GuestFile::active_in(snapshot, newest.resource());
-            // The agent can have missed a power cycle before the snapshot.
-            let has_started = newest.is_prepared() && are_same(&then, &newest.written);
-            !running.is_prepared() && agree(&then, &running.written, top(&then)) && !has_started
-        })
+    /// The edition with which the VM ran when `snapshot` was taken, if that is known.
+    pub(crate) fn edition_in(&self, snapshot: &ConfigLines) -> Option<&Edition> {
+        let time = snapshot.active("snaptime")?;
+        if let Some(known) = self.snapshots.iter().find(|it| it.times.contains(time)) {
+            return known.edition.as_ref();
+        }
+        // The agent can have missed a rollback before the snapshot, or a power cycle.
+        if snapshot.active("vmgenid") != self.generation.as_deref() {
+            return None;
+        }
+        let newest = self.editions.last()?;
+        let then = GuestFile::active_in(snapshot, newest.resource());
+        let running = self.running().filter(|_| !are_same(&then, &newest.written));
+        let mut possible = running.into_iter().chain([newest]);
+        possible.find(|edition| agree(&then, &edition.written, top(&then)))
     }
 
     /// Makes `edition` the newest one.

@@ -136,7 +136,7 @@ impl<'a> Evidence<'a> {
     pub(crate) fn classify(&self) -> Classified {
         let (file, now) = (self.file, self.file.next(self.resource));
         let (base, origin) = self.base(&now);
-        let mut base = base.cloned();
+        let mut base = base.cloned().or_else(|| self.before_first_edition(&now));
         if let Some(base) = &mut base {
             self.adopt_unconfirmed_holder(base, &now);
         }
@@ -165,7 +165,7 @@ impl<'a> Evidence<'a> {
             history.push(base);
             // A new snapshot alone causes no write.
             if history != *self.history {
-                history.plain_snapshots = self.history.plain_snapshots_in(file);
+                history.snapshots = self.history.snapshots_in(file);
             }
         }
         Classified {
@@ -215,27 +215,22 @@ impl<'a> Evidence<'a> {
         let Some(first) = running.differences(&newest.written).first().copied() else {
             return false;
         };
-        // `qm set --revert` can name one option alone. A pending deletion of the holder makes the ceiling a size.
-        let still_waits = |option: &SizeOption| {
-            *option != first
-                && self.file.is_pending(*option)
-                && agree(now, &newest.written, *option)
-                && newest.is_prepared()
+        // `qm set --revert` can name one option alone, and a holder that the VM happened to have was never pending. A pending
+        // deletion of the holder makes the ceiling a size.
+        let is_left_over = |option: &SizeOption| {
+            *option != first && agree(now, &newest.written, *option) && newest.is_prepared()
         };
         !self.file.is_pending(first)
             && !self.is_overwritten(first, now)
-            && running.differences(now).iter().all(still_waits)
+            && running.differences(now).iter().all(is_left_over)
     }
 
-    /// The edition that a rollback, a restore or a clone has brought. A snapshot has no notes, so if the agent had scaled a
-    /// prepared VM then, this is the newest preparation with its ceiling.
+    /// The edition that a rollback, a restore or a clone has brought. If the record does not know the snapshot, and the agent had
+    /// scaled the VM then, this is the newest preparation with its ceiling.
     fn restored(&self) -> Option<&'a Edition> {
         let (file, resource) = (self.file, self.resource);
-        let was_plain = (file.lines.parent()).is_some_and(|it| self.history.is_plain_in(&it));
-        let editions = || {
-            let all = self.history.editions.iter().chain(self.noted).rev();
-            all.filter(move |edition| !was_plain || !edition.is_prepared())
-        };
+        let recorded = (file.lines.parent()).and_then(|it| self.history.edition_in(&it));
+        let editions = || self.history.editions.iter().chain(self.noted).rev();
         let (active, noted) = (file.active(resource), file.noted(resource));
         let parent = file.in_parent(resource);
         let then = parent.as_ref().unwrap_or(&active);
@@ -253,7 +248,12 @@ impl<'a> Evidence<'a> {
         };
         let mut recent = self.history.editions.last().into_iter().chain(self.noted);
         let from_backup = parent.is_none();
-        (exact(&noted).filter(|_| from_backup))
+        // An admin can also set a new `vmgenid` long after the snapshot. The VM then keeps its values.
+        let last = self.history.running().or(self.history.editions.last());
+        let is_unchanged = last.is_some_and(|it| are_same(&active, &it.written))
+            && !agree(&active, then, top(then));
+        (recorded.filter(|_| !is_unchanged))
+            .or_else(|| exact(&noted).filter(|_| from_backup))
             .or_else(|| exact(&active))
             .or_else(|| exact(then))
             .or_else(|| self.noted.iter().find(has_ceiling).filter(|_| from_backup))
@@ -267,6 +267,15 @@ impl<'a> Evidence<'a> {
             })
             .or_else(|| recent.find(has_holder))
             .or(self.noted.first().filter(|_| from_backup))
+    }
+
+    /// The plain edition of a snapshot that is older than all editions. The baseline has the values of the newest preparation, so
+    /// it takes the agent's `shares: 0` for the admin's, and its `balloon` or `vcpus` can be above the ceiling of the snapshot.
+    fn before_first_edition(&self, now: &Values) -> Option<Edition> {
+        let (file, newest) = (self.file, self.history.editions.last()?);
+        let plain = file.fitted(overlay(&newest.plain, now, &[top(now)]));
+        let has_admins_holder = agree(&plain, &file.active(self.resource), newest.holder?);
+        (has_admins_holder || !file.fits(now)).then(|| Edition::new(file, plain.clone(), plain))
     }
 
     /// Leaves a copy the smaller size that the agent had given to its source, if only its notes name the configured one.
@@ -326,7 +335,7 @@ impl<'a> Evidence<'a> {
                 let is_scaled = |option| file.starts_scaled(option) && self.source != Source::Notes;
                 option != top(now)
                     && (is_scaled(option)
-                        || stale.is_some_and(|newest| newest.holder == Some(option))
+                        || stale.is_some_and(|newest| !agree(&newest.plain, &at_start, option))
                         || option == SizeOption::Shares && is_scaled(SizeOption::Balloon))
             }
             Origin::Restored => {

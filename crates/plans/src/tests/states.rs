@@ -282,6 +282,53 @@ fn a_rollback_tells_a_plain_vm_from_a_prepared_one_with_the_same_cores() {
 }
 
 #[test]
+fn an_edit_right_after_a_rollback_applies_to_the_edition_of_the_snapshot() {
+    let node = Node::with_range(ORIGINAL, 64);
+    node.scale("vcpus=1");
+    node.scale("vcpus=2");
+    let node = node.automatic();
+    node.settle();
+    node.snapshot("s-pending");
+    assert_eq!(node.guest().config.next().cores, 4);
+    node.roll_back("s-pending");
+    edit(&node, "cores=4");
+    node.settle();
+    assert_eq!(size(&node).0, 4, "{}", node.guest().text);
+}
+
+#[test]
+fn revert_takes_back_an_edit_to_the_vcpus_of_a_grown_vm() {
+    let node = prepared(ORIGINAL);
+    node.scale("vcpus=3");
+    edit(&node, "cores=3");
+    node.settle();
+    node.scale("vcpus=1");
+    node.revert();
+    node.settle();
+    assert_eq!(size(&node).0, 2, "{}", node.guest().text);
+}
+
+#[test]
+fn a_rollback_to_before_the_preparation_turns_auto_ballooning_on_again() {
+    for memory in [4096, 6144] {
+        let node = Node::with_range(&format!("balloon: 1024\n{ORIGINAL}"), 64);
+        node.scale("balloon=1024 shares=0");
+        node.snapshot("s-plain");
+        edit(&node, &format!("memory={memory}"));
+        cycle(&node);
+        let node = node.automatic();
+        node.settle();
+        cycle(&node);
+        node.settle();
+        node.roll_back("s-plain");
+        node.settle();
+        undo(&node);
+        let options = (Mib(4096), Some(Mib(1024)), None);
+        assert_eq!(memory_options(&node), options, "{}", node.guest().text);
+    }
+}
+
+#[test]
 fn a_preparation_leaves_the_running_vm_alone_but_ends_auto_ballooning() {
     for (minimum, raised) in [("", None), ("balloon: 1024\n", Some(Mib(4096)))] {
         let node = Node::with_range(&format!("{minimum}{ORIGINAL}"), 64).automatic();
