@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::assess::Assessor;
 use super::node::NodeFacts;
 use super::past::Past;
+use super::verdicts::Verdicts;
 use vm_autoscale_history::{DailyPeak, NeedSpan};
 use vm_autoscale_model::failover::{MoreGuests, NodeMemory};
 use vm_autoscale_model::report::SizeVerdict::{Fits, Idle, Oversized, Starved, Unknown};
@@ -428,6 +429,18 @@ fn the_recommended_size_follows_the_peak_and_not_what_the_guest_has_now() {
                 "{options} with {has} MiB"
             );
         }
+    }
+}
+
+#[test]
+fn a_new_recommended_size_outdates_the_reports_that_the_page_has() {
+    let mut verdicts = Verdicts::default();
+    for (index, peak, changed) in [(0, 4200, 0), (1, 4210, 0), (2, 5300, 2)] {
+        let guest = after_a_rise("ostype: l26\n", peak, 8192, 2400);
+        let here = [guest.vmid].into();
+        let report = NeedReport::new(quarter(WEEK), guest.node.clone(), vec![guest]);
+        verdicts.merge(Some((report, false)), &here, quarter(index));
+        assert_eq!(verdicts.changed(), Some(quarter(changed)), "{peak} MiB");
     }
 }
 

@@ -239,7 +239,12 @@ impl Verdicts {
     }
 
     /// Adds the `result` of an assessment to the report, and removes the guests that are not `here`.
-    fn merge(&mut self, result: Option<(NeedReport, bool)>, here: &BTreeSet<VmId>, now: Moment) {
+    pub(super) fn merge(
+        &mut self,
+        result: Option<(NeedReport, bool)>,
+        here: &BTreeSet<VmId>,
+        now: Moment,
+    ) {
         let mut report = match (result, self.report.as_deref()) {
             (Some((new, true)), _) | (Some((new, _)), None) => new,
             (Some((new, false)), Some(old)) => {
@@ -255,7 +260,7 @@ impl Verdicts {
         report.retain(|guest| here.contains(&guest.vmid));
         let essence = |report: &NeedReport| {
             let of_guest = |guest: &GuestNeed| {
-                let needs = [&guest.cpu, &guest.memory].map(|it| (it.verdict, it.advised));
+                let needs = [&guest.cpu, &guest.memory].map(|it| (it.verdict, it.advised, it.size));
                 (
                     guest.vmid,
                     (guest.managed, guest.excluded, needs, guest.rightsized),
