@@ -294,6 +294,22 @@ fn an_edit_right_after_a_rollback_applies_to_the_edition_of_the_snapshot() {
     edit(&node, "cores=4");
     node.settle();
     assert_eq!(size(&node).0, 4, "{}", node.guest().text);
+
+    // After the edit, the file has the very values of the preparation for three cores.
+    let node = prepared(ORIGINAL);
+    node.scale("vcpus=3");
+    node.snapshot("s-grown");
+    for cores in ["cores=3", "cores=5"] {
+        edit(&node, cores);
+        node.settle();
+        cycle(&node);
+        node.settle();
+    }
+    node.roll_back("s-grown");
+    edit(&node, "cores=6");
+    cycle(&node);
+    node.settle();
+    assert_eq!(size(&node).0, 6, "{}", node.guest().text);
 }
 
 #[test]
