@@ -173,7 +173,8 @@ impl Preparation<'_> {
         let (mut at_start, mut running) = (edition.written.clone(), before.clone());
         let mut kept = Vec::new();
         for option in options(resource) {
-            // The size in a snapshot can equal the configured one of a later edition, so that the baseline takes it for that.
+            // A snapshot can have a size of the agent that equals the configured size before the rollback. The baseline then does
+            // not count it as scaled.
             let is_from_snapshot = edition.holder == Some(option)
                 && !file.is_pending(option)
                 && (file.in_parent(resource)).is_some_and(|then| agree(&then, &active, option));
@@ -296,7 +297,7 @@ impl Preparation<'_> {
         let (state, running) = (self.state(resource), with_settings(running, live));
         let known = [edition].into_iter().chain(self.recent(resource));
         let mut known = known.filter(|it| are_same(&it.written, &running));
-        // A rollback can bring values that the baseline has from a preparation.
+        // After a rollback, the baseline can still have values of a preparation. They must not become plain values.
         let has_leftovers = matches!(state, State::Incomplete(_))
             && self.classified(resource).origin == Origin::Restored;
         let is_unprepared = !state.is_prepared()

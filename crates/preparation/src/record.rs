@@ -257,12 +257,14 @@ impl History {
         if let Some(known) = self.snapshots.iter().find(|it| it.times.contains(time)) {
             return known.edition.as_ref();
         }
-        // The agent can have missed a rollback before the snapshot, or a power cycle.
+        // A snapshot keeps the `vmgenid` of its time (AbstractConfig.pm: __snapshot_copy_config). Another one shows a rollback that
+        // the agent has missed.
         if snapshot.active("vmgenid") != self.generation.as_deref() {
             return None;
         }
         let newest = self.editions.last()?;
         let then = GuestFile::active_in(snapshot, newest.resource());
+        // The agent can also have missed the power cycle that made the newest edition active.
         let running = self.running().filter(|_| !are_same(&then, &newest.written));
         let mut possible = running.into_iter().chain([newest]);
         possible.find(|edition| agree(&then, &edition.written, top(&then)))
