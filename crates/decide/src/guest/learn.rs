@@ -55,8 +55,14 @@ pub(crate) fn hold_methods_moved_by_hand(
         };
         if let Selection::Managed(own) = settings.selection(&vm.candidate()) {
             let mut hold = own.scheduled_at(now, &settings.zone).settings.hand_hold;
+            // The agent's `shares: 0` makes a size of a `balloon` that the admin has set as the minimum of auto-ballooning.
+            let is_minimum = change.option == SizeOption::Balloon
+                && vm.memory.balloon.shares == Some(0)
+                && vm.configured_options.shares != Some(0);
             // A hold would keep the guest below its configured size, although nobody chose the smaller value.
-            if change.was_agents && SizeOption::rank(change.to) < SizeOption::rank(change.from) {
+            if (change.was_agents || is_minimum)
+                && SizeOption::rank(change.to) < SizeOption::rank(change.from)
+            {
                 hold = Duration::ZERO;
             } else {
                 learned.hold(vm, change, hold, now);

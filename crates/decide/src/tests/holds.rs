@@ -38,6 +38,18 @@ fn a_cut_to_an_earlier_value_of_the_agent_holds_no_scale_up_and_an_increase_is_h
 }
 
 #[test]
+fn a_lower_minimum_that_the_agents_shares_make_a_size_holds_no_scale_up() {
+    for (admins_shares, hold) in [(None, 0), (Some(0), 3600)] {
+        let mut harness = Harness::with_vms([vm(101)]);
+        harness.profile().hand_hold = Duration::from_secs(3600);
+        harness.vm(101).memory.balloon.shares = Some(0);
+        harness.vm(101).configured_options.shares = admins_shares;
+        harness.by_hand(SizeOption::Balloon, Some(8192), Some(4096));
+        assert_eq!(harness.tick().by_hand[0].hold, Duration::from_secs(hold));
+    }
+}
+
+#[test]
 fn a_cut_of_the_vcpus_does_not_hold_the_memory() {
     let mut harness = set_to_two_vcpus(4);
     harness.vm(101).memory.need = memory_need(3700);
