@@ -7,7 +7,7 @@ use vm_autoscale_model::{
     AdminLimits, Correction, CpuMethod, DeflateOnOom, GrowthRange, GuestKind, Prepared, Resource,
     Start, VirtioMemChange, VmId, VmSettings,
 };
-use vm_autoscale_preparation::Change;
+use vm_autoscale_preparation::{Change, Repair};
 use vm_autoscale_pve::advice::{DeviceChange, deflation, terraform};
 use vm_autoscale_pve::guest_agent::has_guest_agent;
 use vm_autoscale_pve::{Advice, Hotplug, VmConfig, read_notes, set_command};
@@ -309,6 +309,7 @@ fn balloon_obstacle<F>(inputs: &Inputs<'_, F>, change: &Change) -> Result<Option
 #[derive(Debug, Clone)]
 pub struct UndoPrepare {
     is_root: bool,
+    has_repaired: bool,
     /// The answer.
     pub prepared: Prepared,
 }
@@ -316,8 +317,11 @@ pub struct UndoPrepare {
 impl UndoPrepare {
     /// The command that takes back what `prepare` has changed in `vm`, for a caller who `is_root` or not.
     pub fn new(vm: VmId, is_root: bool) -> Self {
-        let prepared = unchanged(vm, &VmConfig::default());
-        Self { is_root, prepared }
+        Self {
+            is_root,
+            has_repaired: false,
+            prepared: unchanged(vm, &VmConfig::default()),
+        }
     }
 }
 
@@ -325,9 +329,17 @@ impl GuestCommand for UndoPrepare {
     fn plan(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
         let (guest, vm) = (inputs.guest, inputs.guest.vm);
         if self.prepared.undone.is_none() && guest.config.kind() == GuestKind::Qemu {
-            let options = guest.preparation(inputs.files)?.undo().1.restored;
+            let preparation = guest.preparation(inputs.files)?;
+            let options = preparation.undo().1.restored;
             if !self.is_root && options.iter().any(|option| option == "args") {
                 return Err(Refusal::OnlyRoot);
+            }
+            // The VM keeps its ceiling until its power cycle, and no agent repairs the `shares` of an unmanaged one.
+            let (found, _) = preparation.next_start(false);
+            if !self.has_repaired && found.repairs.contains(&Repair::Shares) {
+                let plan = writing::repair(inputs, false, false)?;
+                self.has_repaired = true;
+                return Ok(plan);
             }
             return Ok(Plan::of([Step::Edit(FileEdit::UndoPreparation)]));
         }
