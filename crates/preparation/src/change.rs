@@ -308,12 +308,27 @@ impl Preparation<'_> {
         if let Some(known) =
             known.find(|it| !is_as_is(it) || file.held_at(&running) < edition.amount())
         {
-            return known.clone();
+            // An edit that deletes an option applies at once, so Revert and a rollback must not bring that option back.
+            let before = file.running(resource);
+            let mut deleted = known.differences(&before);
+            deleted.retain(|it| matches!(state, State::Edited(_)) && text(&before, *it).is_none());
+            return Edition {
+                plain: overlay(&known.plain, &before, &deleted),
+                ..known.clone()
+            };
         }
         let mut interim = if is_unprepared {
             let plain = with_settings(&file.running(resource), live);
             state.edition().followed_by(file, plain, running)
         } else {
+            // If the VM keeps an earlier size for now, Revert must end on that size.
+            let is_kept = |earlier: &&Edition| {
+                earlier.size != edition.size
+                    && agree(&earlier.written, &running, top(&running))
+                    && file.held_at(&earlier.written) == file.held_at(&running)
+            };
+            let earlier = self.classified(resource).history.active();
+            let edition = earlier.filter(is_kept).unwrap_or(edition);
             let mut interim = edition.followed_by(file, edition.plain.clone(), running);
             let size = edition.amount().min(file.held_at(&interim.written));
             interim.size = Some(resource.amount(size));

@@ -284,6 +284,11 @@ impl History {
         let earlier = self.editions.iter().nth_back(1);
         earlier.filter(|_| self.is_pending)
     }
+
+    /// The edition with which the VM runs, whether a newer one is pending or not.
+    pub(crate) fn active(&self) -> Option<&Edition> {
+        self.running().or(self.editions.last())
+    }
 }
 
 impl Edition {

@@ -203,8 +203,11 @@ impl<'a> Evidence<'a> {
             prepared.any(|edition| are_same(&values, &edition.written))
         };
         let is_snapshot = |then: Values| are_same(&then, &file.active(resource));
+        // A rollback drops all pending values.
+        let still_waits = |option| file.is_pending(option) && agree(now, &newest.written, option);
         !agree(now, &newest.written, top(now))
             && !file.is_pending(top(now))
+            && !options(resource).into_iter().any(still_waits)
             && (is_earlier(file.active(resource))
                 || is_earlier(file.noted(resource))
                 || file.in_parent(resource).is_some_and(is_snapshot))
@@ -229,8 +232,20 @@ impl<'a> Evidence<'a> {
     /// scaled the VM then, this is the newest preparation with its ceiling.
     fn restored(&self) -> Option<&'a Edition> {
         let (file, resource) = (self.file, self.resource);
-        let recorded = (file.lines.parent()).and_then(|it| self.history.edition_in(&it));
         let editions = || self.history.editions.iter().chain(self.noted).rev();
+        // The power cycle of a rollback ends an interim edition, if the final one has the same ceiling.
+        let lasting = |edition: &'a Edition| {
+            let is_final = |it: &&Edition| {
+                !it.is_interim
+                    && it.is_prepared()
+                    && are_same(&it.plain, &edition.plain)
+                    && agree(&it.written, &edition.written, top(&edition.written))
+            };
+            let found = editions().find(is_final);
+            found.filter(|_| edition.is_interim).unwrap_or(edition)
+        };
+        let recorded = (file.lines.parent()).and_then(|it| self.history.edition_in(&it));
+        let recorded = recorded.map(lasting);
         let (active, noted) = (file.active(resource), file.noted(resource));
         let parent = file.in_parent(resource);
         let then = parent.as_ref().unwrap_or(&active);
@@ -249,8 +264,7 @@ impl<'a> Evidence<'a> {
         let mut recent = self.history.editions.last().into_iter().chain(self.noted);
         let from_backup = parent.is_none();
         // An admin can also set a new `vmgenid` long after the snapshot. The VM then keeps its values.
-        let last = self.history.running().or(self.history.editions.last());
-        let is_unchanged = last.is_some_and(|it| are_same(&active, &it.written))
+        let is_unchanged = (self.history.active()).is_some_and(|it| are_same(&active, &it.written))
             && !agree(&active, then, top(then));
         (recorded.filter(|_| !is_unchanged))
             .or_else(|| exact(&noted).filter(|_| from_backup))

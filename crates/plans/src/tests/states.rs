@@ -313,6 +313,69 @@ fn an_edit_right_after_a_rollback_applies_to_the_edition_of_the_snapshot() {
 }
 
 #[test]
+fn a_rollback_drops_the_vcpus_that_were_meant_only_until_the_power_cycle() {
+    let node = prepared(ORIGINAL);
+    node.scale("vcpus=1");
+    node.snapshot("s-reduced");
+    edit(&node, "cores=3");
+    node.settle();
+    cycle(&node);
+    node.settle();
+    node.scale("vcpus=1");
+    node.roll_back("s-reduced");
+    // The VM starts at once, and the agent gives it the size from before the rollback.
+    node.scale("vcpus=3");
+    node.settle();
+    node.scale("vcpus=1");
+    node.settle();
+    node.snapshot("s-interim");
+    node.roll_back("s-interim");
+    node.settle();
+    assert_eq!(size(&node).0, 2, "{}", node.guest().text);
+}
+
+#[test]
+fn revert_does_not_bring_back_a_balloon_that_the_admin_has_deleted() {
+    let node = Node::with_range(&format!("balloon: 1024\n{ORIGINAL}"), 64).automatic();
+    node.settle();
+    edit(&node, "memory=6144 balloon= shares=");
+    node.settle();
+    node.revert();
+    node.settle();
+    undo(&node);
+    let options = (Mib(4096), None, None);
+    assert_eq!(memory_options(&node), options, "{}", node.guest().text);
+}
+
+#[test]
+fn an_undo_ends_auto_ballooning_up_to_the_ceiling_of_a_vm_that_has_lost_its_shares() {
+    let node = prepared(ORIGINAL);
+    edit(&node, "shares=");
+    undo(&node);
+    let running = node.guest().config;
+    assert_eq!(
+        (running.balloon, running.shares),
+        (Some(Mib(4198)), Some(0))
+    );
+    assert_eq!(memory_options(&node), (Mib(4096), None, None));
+}
+
+#[test]
+fn revert_takes_back_an_edit_of_a_vm_that_was_scaled_while_its_preparation_was_pending() {
+    let node = Node::with_range(&format!("hotplug: cpu\n{ORIGINAL}"), 64).automatic();
+    node.settle();
+    for vcpus in ["vcpus=1", "vcpus=2"] {
+        node.scale(vcpus);
+        node.settle();
+    }
+    edit(&node, "cores=3");
+    node.settle();
+    node.revert();
+    node.settle();
+    assert_eq!(size(&node).0, 2, "{}", node.guest().text);
+}
+
+#[test]
 fn revert_takes_back_an_edit_to_the_vcpus_of_a_grown_vm() {
     let node = prepared(ORIGINAL);
     node.scale("vcpus=3");
@@ -414,6 +477,20 @@ fn revert_of_one_option_drops_the_others_of_its_edition() {
         (node.values(), node.guest().config.pending),
         ([2, 4, 4198, 8192], Vec::new())
     );
+}
+
+#[test]
+fn revert_of_one_option_is_no_rollback_in_a_vm_without_a_vmgenid() {
+    let node = Node::with_range(ORIGINAL, 64).automatic();
+    node.put(ORIGINAL);
+    node.settle();
+    edit(&node, "memory=3072 balloon=3072");
+    node.settle();
+    edit(&node, "memory=4096");
+    node.settle();
+    undo(&node);
+    let options = (Mib(4096), None, None);
+    assert_eq!(memory_options(&node), options, "{}", node.guest().text);
 }
 
 #[test]
