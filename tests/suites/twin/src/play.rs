@@ -46,6 +46,8 @@ impl<'a> Play<'a> {
         let events = world.step();
         self.judge.watch(world, events);
         let Some(agent) = &mut self.agent else { return };
+        self.judge
+            .forget_scale_ups(world, |vm| agent.is_recording(vm));
         for event in events {
             if let What::Command { vm, command } = event.what {
                 agent.order(vm, command);

@@ -330,6 +330,11 @@ impl Agent {
         self.orders.contains(&(vm, command))
     }
 
+    /// Whether a `qm` writes a size to the file that `vm` has already got.
+    pub(crate) fn is_recording(&self, vm: u32) -> bool {
+        (self.process.as_ref()).is_some_and(|it| it.executor.is_recording(vm_id(vm)))
+    }
+
     /// Whether the agent warns that an edit of `memory` has not resized `vm`.
     pub(crate) fn warns_of_edited_ceiling(&self, vm: u32) -> bool {
         let checked = self.process.as_ref().and_then(|it| it.warnings.get(&vm));

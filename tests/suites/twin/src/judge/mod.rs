@@ -215,7 +215,7 @@ impl Judge {
         }
 
         self.check_opted_out(world);
-        self.scale_ups.follow(world, events);
+        self.scale_ups.follow(events);
         self.check_administered(world);
         self.check_siblings(world);
         for (id, harm) in std::mem::take(&mut world.harms) {
@@ -372,6 +372,11 @@ impl Judge {
     /// Stores a change also when it begins, because an agent that is killed reports no result.
     pub(crate) fn record_begin(&mut self, world: &World<'_>, change: &Change) {
         self.scale_ups.record(world.vm(change.vm.get()), change);
+    }
+
+    /// Forgets the scale-ups that have ended. The agent `is_writing` an earlier one to the files of some guests.
+    pub(crate) fn forget_scale_ups(&mut self, world: &World<'_>, is_writing: impl Fn(u32) -> bool) {
+        self.scale_ups.forget_ended(world, is_writing);
     }
 
     /// Judges a change of the agent.

@@ -37,6 +37,12 @@ impl Judge {
                 let balloon = next.balloon.map(|_| vm.next_size().to_string());
                 configured.set_now("balloon", balloon.as_deref());
             }
+            if let Some(balloon) = next.balloon.map(|size| size.0 as i64)
+                && vm.demanded_balloons.contains(&balloon)
+                && vm.configured.active("balloon").is_some()
+            {
+                configured.set_now("balloon", Some(&balloon.to_string()));
+            }
             let differences = differences(&configured.text(), &vm.text);
             if !differences.is_empty() {
                 let kind = if has_size_from_before_edit(vm) {

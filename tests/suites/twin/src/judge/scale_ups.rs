@@ -31,8 +31,8 @@ impl ScaleUps {
         }
     }
 
-    /// Follows the rollbacks and restores among `events`, and the VMs that are back at their configured size.
-    pub(super) fn follow(&mut self, world: &World<'_>, events: &[Event]) {
+    /// Follows the rollbacks and restores among `events`.
+    pub(super) fn follow(&mut self, events: &[Event]) {
         for event in events {
             let (vm, from) = match event.what {
                 What::Rollback { vm, .. } => (vm, vm),
@@ -46,6 +46,10 @@ impl ScaleUps {
                 }
             }
         }
+    }
+
+    /// Forgets the scale-ups of the VMs that are back at their configured size, unless a `qm` that `is_writing` can still store one.
+    pub(super) fn forget_ended(&mut self, world: &World<'_>, is_writing: impl Fn(u32) -> bool) {
         for (&(id, resource), targets) in &mut self.0 {
             let vm = world.vm(id);
             let running = vm.qemu.as_ref().map_or(0, |qemu| match resource {
@@ -56,6 +60,7 @@ impl ScaleUps {
             let is_pending = |name| vm.configured.active(name) != vm.configured.at_next_start(name);
             if running.max(at_next_start(vm, resource)) <= configured(vm, resource)
                 && !["memory", "cores"].into_iter().any(is_pending)
+                && !is_writing(id)
             {
                 targets.present = 0;
             }

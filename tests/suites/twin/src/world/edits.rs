@@ -1,7 +1,7 @@
 //! The admin's edits of a guest, and what they mean for the file as the admin configured it.
 
 use super::{Harm, Setting, Vm, World, with_pending_applied};
-use crate::day::{Edit, PREPARING, Row};
+use crate::day::{Edit, PREPARING, Row, Trouble};
 use vm_autoscale_pve::config_file::ConfigLines;
 
 /// Whether `option` is `memory` or `cores`, and the `sent` settings have no other option of its row.
@@ -72,26 +72,34 @@ impl World<'_> {
 
         let has_record = (self.files.get(&format!("vm-autoscale/prepared/{id}.json"))).is_some();
         let vm = self.vm_mut(id);
-        // The values of a VM that has grown to its ceiling can be exactly those of the edit. No tool can see it then.
-        let after = ConfigLines::new(&vm.text);
-        let is_unseen = |option: &str| {
-            let row = Row::Memory.options();
-            guest.tag == Some(PREPARING)
-                && row.contains(&option)
-                && (row.iter()).all(|it| after.at_next_start(it) == before.at_next_start(it))
+        let (after, row) = (ConfigLines::new(&vm.text), Row::Memory.options());
+        let leads_to = |values: [Option<&str>; 3]| {
+            guest.tag == Some(PREPARING) && row.map(|it| after.at_next_start(it)) == values
         };
+        // The values of a VM that has grown to its ceiling can be exactly those of the edit. No tool can see it then.
+        let is_unseen = leads_to(row.map(|it| before.at_next_start(it)));
+        // An edit to all active values changes the file just as Revert does.
+        let is_revert = !is_unseen && leads_to(row.map(|it| before.active(it)));
         if sent.iter().any(|(option, _)| *option == "balloon") {
             vm.balloon_set_at = Some(now);
         }
         if vm.qemu.is_none() {
             vm.apply_configured();
         }
-        for setting in meant.iter().filter(|(option, _)| !is_unseen(option)) {
+        if is_revert {
+            vm.drop_configured_pending("memory");
+        }
+        let is_edit = |option| !((is_unseen || is_revert) && row.contains(option));
+        for setting in meant.iter().filter(|(option, _)| is_edit(option)) {
             if guest.tag == Some(PREPARING) && is_alone(setting.0, &sent) {
                 vm.configure_alone(setting, &before);
             } else {
                 vm.configure(setting);
             }
+        }
+        let rollback = vm.before_rollback.as_ref();
+        if let Some(cores) = rollback.and_then(|it| it.unchanged_cores(&after, now)) {
+            vm.configured.set_now("cores", Some(cores));
         }
         vm.has_opted_out |= was_managed && !vm.is_managed();
         match edit {
@@ -102,12 +110,23 @@ impl World<'_> {
                     .contains(&mib)
                     .then_some(vm.before_edit_to_agents_size.unwrap_or(size));
                 vm.preparation.record_edit(ceiling, mib);
+                // The edit drops a pending undo, so the `rightsize` stands, and can be undone again.
+                if std::mem::take(&mut vm.has_pending_undo) && !vm.config.is_pending("memory") {
+                    vm.before_rightsize = Some(size);
+                }
             }
-            Edit::Resize(_) => vm.has_admins_balloon |= sent.len() > meant.len(),
+            Edit::Resize(mib) if sent.len() > meant.len() => {
+                vm.has_admins_balloon = true;
+                vm.demanded_balloons.push(mib);
+            }
             Edit::MemoryAndBalloon(_) => vm.has_admins_balloon = true,
             Edit::MemoryDialog(_) => vm.has_admins_balloon = false,
             Edit::OldValues => vm.has_admins_balloon = guest.balloon.is_none(),
-            Edit::PutCoresBack | Edit::Cores(_) | Edit::ProcessorsDialog(_) | Edit::OptOut(_) => {}
+            Edit::Resize(_)
+            | Edit::PutCoresBack
+            | Edit::Cores(_)
+            | Edit::ProcessorsDialog(_)
+            | Edit::OptOut(_) => {}
         }
         if guest.tag == Some(PREPARING) {
             vm.largest_edit = vm.largest_edit.max(vm.next_size());
@@ -142,12 +161,13 @@ impl World<'_> {
             return;
         }
 
+        let is_absent = self.has(Trouble::AgentDown) || self.has(Trouble::Pause);
         let vm = self.vm_mut(id);
-        // Proxmox VE has applied the admin's `balloon` at once. Until the agent has reacted, Revert leaves that as the size.
+        // Proxmox VE has applied the admin's `balloon` at once. Until the agent can react, Revert leaves that as the size.
         let keeps_balloon = row == Row::Memory
             && vm.config.shares == Some(0)
             && vm.config.memory_given().0 as i64 == size
-            && vm.balloon_set_at.is_some_and(|at| now <= at + 1);
+            && (vm.balloon_set_at).is_some_and(|at| now <= at + 1 || is_absent);
         if !keeps_balloon {
             vm.drop_configured_pending(options[0]);
         }

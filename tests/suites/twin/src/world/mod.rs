@@ -111,6 +111,9 @@ pub(crate) struct Vm<'a> {
     largest_edit: i64,
     /// Whether the admin has set `balloon` to the new `memory`, which means the same as no `balloon`.
     pub(crate) has_admins_balloon: bool,
+    /// The values of `balloon` that the admin has set only because Proxmox VE demanded one. The file does not show that reason, so
+    /// they can replace the admin's own minimum.
+    pub(crate) demanded_balloons: Vec<i64>,
     /// The configured size to which the undo of `rightsize` must lead.
     before_rightsize: Option<i64>,
     /// Whether a tool has deleted `shares` while the VM had not opted in.
@@ -124,10 +127,13 @@ pub(crate) struct Vm<'a> {
     pub(crate) preparation: Preparation,
     /// The size of the running VM before an undo of `rightsize` for which the node lacked the memory.
     before_pending_undo: Option<i64>,
+    /// Whether the pending `memory` comes from an undo of `rightsize`.
+    has_pending_undo: bool,
     /// The file and the configured one at the last [`What::Save`].
     saved: Option<(String, ConfigLines)>,
     /// The snapshots by their seconds.
     snapshots: BTreeMap<u32, snapshots::Snapshot>,
+    before_rollback: Option<snapshots::BeforeRollback>,
     /// The second at which a tool or Revert has taken the memory ceiling back, unless the admin has changed the VM since.
     pub(crate) taken_back_at: Option<u32>,
     /// The second at which the admin has last set `balloon`.
@@ -309,6 +315,7 @@ impl<'a> World<'a> {
             configured_size: guest.memory,
             largest_edit: guest.memory,
             has_admins_balloon: false,
+            demanded_balloons: Vec::new(),
             before_rightsize: None,
             lost_shares_unmanaged: false,
             has_opted_out: guest.tag.is_none()
@@ -322,8 +329,10 @@ impl<'a> World<'a> {
             before_edit_to_agents_size: None,
             preparation: Preparation::default(),
             before_pending_undo: None,
+            has_pending_undo: false,
             saved: None,
             snapshots: BTreeMap::new(),
+            before_rollback: None,
             taken_back_at: None,
             balloon_set_at: None,
             qemu: None,
@@ -520,6 +529,7 @@ impl<'a> World<'a> {
         let is_pending_undo = is_undo && vm.config.is_pending("memory");
         let may_wait = is_pending_undo && self.lacks_memory_for(id, size);
         let vm = self.vm_mut(id);
+        vm.has_pending_undo = is_pending_undo;
         vm.before_pending_undo = may_wait.then_some(vm.configured_size);
         let is_live = |qemu: &Qemu| (vm.configured_size..=qemu.memory).contains(&size);
         if vm.qemu.as_ref().is_none_or(is_live) {
@@ -585,7 +595,7 @@ impl<'a> World<'a> {
         let (now, vm) = (self.now, self.vm_mut(id));
         (vm.starts_at, vm.configured_size) = (None, vm.next_size());
         vm.apply_configured();
-        vm.before_pending_undo = None;
+        (vm.before_pending_undo, vm.has_pending_undo) = (None, false);
         vm.preparation.record_start();
         if vm.guest.is_container() {
             vm.container = Some(Container::start(&vm.config, now));
