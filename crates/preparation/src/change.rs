@@ -215,7 +215,10 @@ impl Preparation<'_> {
         }
         let mut now = running.clone();
         now.retain(|option, _| {
-            !agree(&running, &before, *option) && !file.is_scaled(*option) && !kept.contains(option)
+            let is_raised = *option == SizeOption::Balloon && change.balloon.is_some();
+            !agree(&running, &before, *option)
+                && (!file.is_scaled(*option) || is_raised)
+                && !kept.contains(option)
         });
 
         let running = self.running_edition(&running, &live, &edition);
@@ -261,7 +264,10 @@ impl Preparation<'_> {
         }
         running.insert(SizeOption::Balloon, Some(balloon.0.to_string()));
         let was_lower = before.auto_ballooning().can_lower() || before.most_memory() < balloon;
-        (was_lower && !file.is_scaled(SizeOption::Balloon)).then_some(balloon)
+        // A VM that has grown, but not to the new size, gets that like any other. It may have no agent any more.
+        let has = file.config.balloon;
+        let is_overtaken = is_held && before.balloon < has && has < Some(balloon);
+        (was_lower && (!file.is_scaled(SizeOption::Balloon) || is_overtaken)).then_some(balloon)
     }
 
     /// The options of a plain `edition` that make no difference to a QEMU with the `running` values, so that they need not wait.

@@ -339,6 +339,16 @@ fn a_repair_of_shares_during_a_pending_undo_ends_also_after_a_kill_and_in_a_stop
 }
 
 #[test]
+fn a_grown_vm_gets_a_size_above_its_present_one_at_once() {
+    for (grown, raised, has) in [(4500, Some(Mib(5120)), 5120), (6000, None, 6000)] {
+        let node = Node::after(ORIGINAL, &[Prepare, PowerCycle, Balloon(grown)]);
+        let command = crate::Rightsize::new(vm(), vec![Resize::To(LARGER)], false);
+        assert_eq!(node.run(command).1, raised);
+        assert_eq!(node.guest().config.balloon, Some(Mib(has)));
+    }
+}
+
+#[test]
 fn the_undo_brings_back_the_last_size_that_the_guest_had() {
     let memory = |events: &[Event]| Node::after(ORIGINAL, events).as_configured().memory;
     let (first, second) = (Rightsize(SMALLER), Rightsize(LARGER));
