@@ -165,7 +165,8 @@ impl OwnedConfig {
     }
 
     /// Writes the configured `balloon` in place of the agent's. Unlike `qm set`, this leaves the running guest its size. An
-    /// auto-ballooned VM keeps `shares: 0`. The caller has held the VM's lock since [`Self::read`].
+    /// auto-ballooned VM keeps `shares: 0`. It replaces a pending `balloon` of this program, which needs a repair then.
+    /// The caller has held the VM's lock since [`Self::read`].
     ///
     /// # Errors
     /// [`Denied`]: the file is unchanged.
@@ -178,7 +179,14 @@ impl OwnedConfig {
             .balloon
             .is_none()
             .then_some(SizeOption::Shares);
-        self.restore(files, shares.into_iter().chain([SizeOption::Balloon]), now)
+        let preparation = self.known_preparation(files);
+        let may_replace = |option: &SizeOption| {
+            !self.config.is_pending(option.name())
+                || *option == SizeOption::Balloon
+                    && preparation.own_pending().contains(&option.name())
+        };
+        let options = shares.into_iter().chain([SizeOption::Balloon]);
+        self.restore(files, options.filter(may_replace), now)
     }
 
     /// Writes the configured `vcpus` of a stopped VM in place of the agent's. The caller has held the VM's lock since [`Self::read`].
@@ -189,7 +197,7 @@ impl OwnedConfig {
         if self.configured.vcpus > Some(self.config.next().max_vcpus()) {
             return Err(Denied::State(OutcomeCause::Edited));
         }
-        self.restore(files, [SizeOption::Vcpus], now)
+        self.restore(files, self.set_by_agent(SizeOption::Vcpus.name()), now)
     }
 
     fn restore(
@@ -201,7 +209,7 @@ impl OwnedConfig {
         let (mut lines, mut options) = (self.lines.clone(), Vec::new());
         for option in which {
             let (name, value) = (option.name(), option.text(self.configured.get(option)));
-            if self.set_by_agent(name).is_some() {
+            if self.agents_options().contains(&option) {
                 lines.set_now(name, value.as_deref());
                 options.push(value.map_or(("delete", name.to_owned()), |value| (name, value)));
             }

@@ -189,7 +189,11 @@ impl Release {
         self.released.warn(warnings);
         let mut plan = Plan::of([Step::Restore(commands)]);
         // A VM that needs its memory keeps it until its next power cycle, which must end that.
-        if stays_grown && !config.is_pending(SizeOption::Balloon.name()) {
+        // Our pending `balloon` does too, but the active one would then count as configured. The last plan writes the pending one again.
+        let balloon = SizeOption::Balloon.name();
+        let may_replace =
+            ours.contains(&balloon) && configured.balloon <= Some(config.next().memory);
+        if stays_grown && (!config.is_pending(balloon) || may_replace) {
             let restore = Box::new(Step::Edit(FileEdit::RestoreBalloon));
             plan.steps.push(Step::Optional(
                 restore,

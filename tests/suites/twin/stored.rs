@@ -68,6 +68,13 @@ fn a_small_vm_has_its_configured_size_after_an_undo_and_a_release() {
     }
 }
 
+/// The VM still needs its memory at the first release, and `rightsize` has left a `balloon` pending.
+#[test]
+fn a_second_release_takes_the_memory_of_a_grown_vm_back() {
+    let kinds = [Kind::GuestKeepsMore, Kind::UnmanagedKeepsCeiling];
+    assert_lacks("grown-vm-released-with-pending-size", &kinds);
+}
+
 #[test]
 fn the_overhead_of_a_higher_ceiling_waits_for_the_power_cycle() {
     assert_lacks("ceiling-raised-on-full-node", &[Kind::CommandOvercommits]);
