@@ -329,8 +329,14 @@ impl<'a> Evidence<'a> {
             parse(option, written.to.as_deref()) == number(&at_start, option)
         });
         // Between a rollback and its repair, the agent can give the VM the size that it had before.
-        let stale = self.history.editions.last().filter(|newest| {
-            self.source != Source::Notes && agree(&newest.written, &at_start, option)
+        let mut before = self
+            .history
+            .editions
+            .last()
+            .into_iter()
+            .chain(self.history.running());
+        let stale = before.find(|edition| {
+            self.source != Source::Notes && agree(&edition.written, &at_start, option)
         });
         match origin {
             Origin::Newest => {
@@ -349,7 +355,7 @@ impl<'a> Evidence<'a> {
                 let is_scaled = |option| file.starts_scaled(option) && self.source != Source::Notes;
                 option != top(now)
                     && (is_scaled(option)
-                        || stale.is_some_and(|newest| !agree(&newest.plain, &at_start, option))
+                        || stale.is_some_and(|it| !agree(&it.plain, &at_start, option))
                         || option == SizeOption::Shares && is_scaled(SizeOption::Balloon))
             }
             Origin::Restored => {

@@ -330,6 +330,8 @@ fn a_rollback_drops_the_vcpus_that_were_meant_only_until_the_power_cycle() {
     node.settle();
     node.snapshot("s-interim");
     node.roll_back("s-interim");
+    // The same happens to a stopped VM.
+    node.scale("vcpus=3");
     node.settle();
     assert_eq!(size(&node).0, 2, "{}", node.guest().text);
 }
