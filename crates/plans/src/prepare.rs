@@ -334,7 +334,7 @@ impl GuestCommand for UndoPrepare {
             if !self.is_root && options.iter().any(|option| option == "args") {
                 return Err(Refusal::OnlyRoot);
             }
-            // The VM keeps its ceiling until its power cycle, and no agent repairs the `shares` of an unmanaged one.
+            // The VM keeps its ceiling until its power cycle, so it still needs `shares: 0`. The agent repairs only managed VMs.
             let (found, _) = preparation.next_start(false);
             if !self.has_repaired && found.repairs.contains(&Repair::Shares) {
                 let plan = writing::repair(inputs, false, false)?;

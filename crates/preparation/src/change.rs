@@ -264,7 +264,7 @@ impl Preparation<'_> {
         }
         running.insert(SizeOption::Balloon, Some(balloon.0.to_string()));
         let was_lower = before.auto_ballooning().can_lower() || before.most_memory() < balloon;
-        // A VM that has grown, but not to the new size, gets that like any other. It may have no agent any more.
+        // A VM that has grown to less than the new size gets that size at once, because no agent raises it after an opt-out.
         let has = file.config.balloon;
         let is_overtaken = is_held && before.balloon < has && has < Some(balloon);
         (was_lower && (!file.is_scaled(SizeOption::Balloon) || is_overtaken)).then_some(balloon)

@@ -55,7 +55,7 @@ pub(crate) fn hold_methods_moved_by_hand(
         };
         if let Selection::Managed(own) = settings.selection(&vm.candidate()) {
             let mut hold = own.scheduled_at(now, &settings.zone).settings.hand_hold;
-            // The agent's `shares: 0` makes a size of a `balloon` that the admin has set as the minimum of auto-ballooning.
+            // The admin's `balloon` is only the minimum of auto-ballooning, but the agent's `shares: 0` makes Proxmox VE apply it at once.
             let is_minimum = change.option == SizeOption::Balloon
                 && vm.memory.balloon.shares == Some(0)
                 && vm.configured_options.shares != Some(0);
