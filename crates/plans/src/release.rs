@@ -189,8 +189,8 @@ impl Release {
         self.released.warn(warnings);
         let mut plan = Plan::of([Step::Restore(commands)]);
         // A VM that needs its memory keeps it until its next power cycle, which must end that.
-        // The agent's `balloon` must also go if one of ours is pending, or it would count as configured after the release. That drops
-        // the pending value, and `clean_up` writes it again.
+        // The active `balloon` is restored even if the preparation has a pending one. Otherwise, the value that the agent has set would
+        // count as configured after the release. Restoring drops the pending value, and `clean_up` writes it again.
         let balloon = SizeOption::Balloon.name();
         let may_replace =
             ours.contains(&balloon) && configured.balloon <= Some(config.next().memory);
