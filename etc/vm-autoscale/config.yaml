@@ -10,7 +10,7 @@
 # its own configuration says (sockets x cores, memory).
 select:
   tags: [autoscale]
-#  vms: ["100-999999999"]   # manage all guests
+#  vms: [117]               # the guests that the agent may change
 #vms:
 #  117:
 #    prepare: true          # set the VM options that the maximums need

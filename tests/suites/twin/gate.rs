@@ -15,6 +15,8 @@ pub(crate) struct Rates {
     /// In percent of the rises that the admin's range and the node allow, and of those among them above the configured size.
     lost_rises: f64,
     lost_rises_above_size: f64,
+    /// In percent of the rises that are [within reach](Rise::is_within_reach).
+    lost_reachable_rises: f64,
     /// In 100 days.
     kills_within_size: f64,
     flaps: f64,
@@ -31,29 +33,29 @@ const NO_BOUND: f64 = f64::INFINITY;
 
 /// The bounds of each group, in the order of the fields of [`Rates`].
 #[rustfmt::skip]
-const BOUNDS: &[(&str, [f64; 10])] = &[
-    ("yes",             [  0.0,   3.0,   1.0, NO_BOUND,   3.0,   3.0,   3.0,   2.0,  0.15,  0.01]),
-    ("balloon, slow",   [  3.0,   3.0,   1.0, NO_BOUND,   3.0,   3.0,   3.0,  20.0,  2.48,  0.01]),
-    ("balloon, fast",   [  3.0,   3.0,   1.0, NO_BOUND,   5.0,   3.0,   3.0,  20.0,  2.27,  0.01]),
-    ("plain",           [  3.0,   3.0,  11.2,  63.2,  54.0,  19.0,   7.0,  85.0, 11.43,  0.42]),
-    ("swap",            [  3.0,   3.0,  12.3,  62.3,  91.0,  21.0,   9.0,  93.0, 12.14,  0.52]),
-    ("deflate",         [  3.0,  13.0,  16.9,  85.0, 124.0,  47.0,   7.0, 156.0, 19.69,  0.17]),
-    ("sizes fit",       [  0.0,   3.0,  15.0,  72.0,  36.0,  10.0,   3.0,  30.0,  5.38,  0.81]),
-    ("overcommitted",   [ 56.0,   2.0,  32.0,  96.7, 682.0,  52.0,   4.0, 278.0, 36.23,  0.03]),
-    ("roomy",           [  0.0,   3.0,  13.0,  64.0,   3.0,   3.0,   3.0,  24.0,  4.37,  1.81]),
-    ("fit, KVM",        [  0.0,   3.0,  14.0,  68.0,  36.0,  10.0,   3.0,  32.0,  5.77,  0.54]),
-    ("overcom., KVM",   [ 29.0,   8.0,  31.0,  98.7, 330.0,  51.0,   8.0, 228.0, 32.55,  0.04]),
-    ("roomy, KVM",      [  0.0,   3.0,  12.0,  60.0,   5.0,   3.0,   3.0,  25.0,  4.50,  1.41]),
-    ("opt-outs",        [ 47.0,   9.0,  18.0,  88.0, 300.0,  14.0,  20.0, 115.0, 16.33,  0.14]),
-    ("databases",       [  0.0,   3.0,  12.0,  60.0,   3.0,   8.0,   3.0,  32.0,  5.79,  2.59]),
-    ("small, fit",      [  0.0,   3.0,   7.0,  33.0,   7.0,   3.0,  32.0,  15.0,  3.05,  0.48]),
-    ("small, overcom.", [ 16.0,  23.0,  10.0,  50.0,  79.0,   8.0,  58.0,  38.0,  6.03,  0.26]),
-    ("administered",    [  0.0,   2.0,  10.0,  40.0,   6.0,   2.0,   2.0,  69.0,  8.19,  3.73]),
-    ("edited",          [  0.0,   2.0,  16.0,  53.0,   6.0,   2.0,   2.0,  76.0, 11.67,  3.78]),
-    ("plugs, fit",      [  0.0,   5.0,   7.0,  45.0,  20.0,  25.0,   5.0,  31.0,  5.67,  0.44]),
-    ("plugs, overcom.", [ 55.0,   7.0,  25.0,  96.7, 616.0,  27.0,   4.0, 231.0, 30.23,  0.04]),
-    ("plugs, admin.",   [  0.0,   4.0,   6.4,  26.0,   4.0,   4.0,   4.0,  72.0,  8.86,  2.30]),
-    ("plugs, edited",   [  0.0,   4.0,   7.1,  27.0,  24.0,   4.0,   4.0,  92.0, 14.05,  2.87]),
+const BOUNDS: &[(&str, [f64; 11])] = &[
+    ("yes",             [  0.0,   3.0,   1.0, NO_BOUND, NO_BOUND,   3.0,   3.0,   3.0,   2.0,  0.15,  0.01]),
+    ("balloon, slow",   [  3.0,   3.0,   1.0, NO_BOUND, NO_BOUND,   3.0,   3.0,   3.0,  20.0,  2.48,  0.01]),
+    ("balloon, fast",   [  3.0,   3.0,   1.0, NO_BOUND, NO_BOUND,   5.0,   3.0,   3.0,  20.0,  2.27,  0.01]),
+    ("plain",           [  3.0,   3.0,  11.2,  63.2, NO_BOUND,  54.0,  19.0,   7.0,  85.0, 11.43,  0.42]),
+    ("swap",            [  3.0,   3.0,  12.3,  62.3, NO_BOUND,  91.0,  21.0,   9.0,  93.0, 12.14,  0.52]),
+    ("deflate",         [  3.0,  13.0,  16.9,  85.0, NO_BOUND, 124.0,  47.0,   7.0, 156.0, 19.69,  0.17]),
+    ("sizes fit",       [  0.0,   3.0,  15.0,  72.0, NO_BOUND,  36.0,  10.0,   3.0,  30.0,  5.38,  0.81]),
+    ("overcommitted",   [ 56.0,   2.0,  32.0,  96.7, NO_BOUND, 682.0,  52.0,   4.0, 278.0, 36.23,  0.03]),
+    ("roomy",           [  0.0,   3.0,  13.0,  64.0, NO_BOUND,   3.0,   3.0,   3.0,  24.0,  4.37,  1.81]),
+    ("fit, KVM",        [  0.0,   3.0,  14.0,  68.0, NO_BOUND,  36.0,  10.0,   3.0,  32.0,  5.77,  0.54]),
+    ("overcom., KVM",   [ 29.0,   8.0,  31.0,  98.7, NO_BOUND, 330.0,  51.0,   8.0, 228.0, 32.55,  0.04]),
+    ("roomy, KVM",      [  0.0,   3.0,  12.0,  60.0, NO_BOUND,   5.0,   3.0,   3.0,  25.0,  4.50,  1.41]),
+    ("opt-outs",        [ 47.0,   9.0,  18.0,  88.0, NO_BOUND, 300.0,  14.0,  20.0, 115.0, 16.33,  0.14]),
+    ("databases",       [  0.0,   3.0,  12.0,  60.0, NO_BOUND,   3.0,   8.0,   3.0,  32.0,  5.79,  2.59]),
+    ("small, fit",      [  0.0,   3.0,   7.0,  33.0, NO_BOUND,   7.0,   3.0,  32.0,  15.0,  3.05,  0.48]),
+    ("small, overcom.", [ 16.0,  23.0,  10.0,  50.0, NO_BOUND,  79.0,   8.0,  58.0,  38.0,  6.03,  0.26]),
+    ("administered",    [  0.0,   2.0,  10.0,  40.0, NO_BOUND,   6.0,   2.0,   2.0,  69.0,  8.19,  3.73]),
+    ("edited",          [  0.0,   2.0,  16.0,  53.0, NO_BOUND,   6.0,   2.0,   2.0,  76.0, 11.67,  3.78]),
+    ("plugs, fit",      [  0.0,   5.0,   7.0,  45.0, NO_BOUND,  20.0,  25.0,   5.0,  31.0,  5.67,  0.44]),
+    ("plugs, overcom.", [ 55.0,   7.0,  25.0,  96.7, NO_BOUND, 616.0,  27.0,   4.0, 231.0, 30.23,  0.04]),
+    ("plugs, admin.",   [  0.0,   4.0,   6.4,  26.0, NO_BOUND,   4.0,   4.0,   4.0,  72.0,  8.86,  2.30]),
+    ("plugs, edited",   [  0.0,   4.0,   7.1,  27.0, NO_BOUND,  24.0,   4.0,   4.0,  92.0, 14.05,  2.87]),
 ];
 
 impl Rates {
@@ -79,6 +81,7 @@ impl Rates {
             worse_days: percent(worse.count(), runs.len()),
             lost_rises: lost(|rise| rise.is_possible),
             lost_rises_above_size: lost(|rise| rise.is_above_size),
+            lost_reachable_rises: lost(Rise::is_within_reach),
             kills_within_size: failures(|kind| {
                 kind.is_guest_kill() && kind != Kind::GuestKill(GuestCause::AboveConfiguredSize)
             }),
@@ -98,7 +101,7 @@ impl Rates {
         }
     }
 
-    fn named(self) -> [(&'static str, f64); 10] {
+    fn named(self) -> [(&'static str, f64); 11] {
         [
             ("% of the days have a host kill", self.days_with_host_kill),
             (
@@ -109,6 +112,10 @@ impl Rates {
             (
                 "% of the possible rises above the configured size are lost",
                 self.lost_rises_above_size,
+            ),
+            (
+                "% of the reachable rises are lost",
+                self.lost_reachable_rises,
             ),
             (
                 "guest kills in 100 days are within the configured size",

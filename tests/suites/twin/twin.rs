@@ -113,12 +113,13 @@ fn describe_shortest(day: &Day, findings: &Findings, kind: Kind) -> String {
 type Played = (&'static str, Day, Run);
 
 /// Prints the summary of the `days` under these `headings`. Fails for a forbidden failure, and with [`BOUNDED_SEEDS`] for a rate above its bound.
-fn check(
-    title: &str,
-    headings: &[&str],
-    days: &[Played],
-    report: fn(&Day, &Findings, Kind) -> String,
-) {
+fn check(title: &str, headings: &[&str], days: &[Played]) {
+    // The search for the shortest list runs a day dozens of times.
+    let report = if std::env::var_os("TWIN_SHRINK").is_some() {
+        describe_shortest
+    } else {
+        describe
+    };
     let runs = |heading: &str| {
         Vec::from_iter(
             days.iter()
@@ -168,50 +169,47 @@ fn check(
 }
 
 #[test]
-fn generated_days_pass_the_gate() {
+fn ordinary_days_pass_the_gate() {
+    let days = for_all_seeds(|seed| {
+        let day = generate::ordinary_day(seed);
+        let run = run(&day);
+        ("ordinary", day, run)
+    });
+    check("Ordinary days", &["ordinary"], &days);
+}
+
+#[test]
+fn days_with_tags_and_commands_pass_the_gate() {
     let days = for_all_seeds(|seed| {
         let day = generate::day(seed);
-        let mut days = Vec::new();
-        if day.sizes_fit {
-            let roomy = generate::roomy(&day);
-            days.push(("fit, KVM", generate::on_kvm(&day)));
-            days.push(("roomy, KVM", generate::on_kvm(&roomy)));
-            days.push(("roomy", roomy));
-        } else if seed.is_multiple_of(3) {
-            days.push(("overcom., KVM", generate::on_kvm(&day)));
-        }
-        days.push((
-            if day.sizes_fit {
-                "sizes fit"
-            } else {
-                "overcommitted"
-            },
-            day,
-        ));
+        let plugs = generate::with_virtio_mem(&day);
+        let mut days = if day.sizes_fit {
+            vec![
+                ("roomy", generate::roomy(&plugs)),
+                ("sizes fit", plugs),
+                ("ceiling, fit", day),
+            ]
+        } else {
+            vec![("overcommitted", plugs), ("ceiling, overc.", day)]
+        };
+        // Ceilings are not the default, so a third of the overcommitted days is enough for them.
+        days.retain(|(heading, _)| *heading != "ceiling, overc." || seed.is_multiple_of(3));
         Vec::from_iter(days.into_iter().map(|(heading, day)| {
             let run = run(&day);
             (heading, day, run)
         }))
     });
-    // The search for the shortest list runs a day dozens of times.
-    let report = if std::env::var_os("TWIN_SHRINK").is_some() {
-        describe_shortest
-    } else {
-        describe
-    };
     let headings = [
         "sizes fit",
         "overcommitted",
         "roomy",
-        "fit, KVM",
-        "overcom., KVM",
-        "roomy, KVM",
+        "ceiling, fit",
+        "ceiling, overc.",
     ];
     check(
-        "Days of the twin test",
+        "Days with tags and commands",
         &headings,
         &Vec::from_iter(days.into_iter().flatten()),
-        report,
     );
 }
 
@@ -231,6 +229,7 @@ fn days_with_opt_outs_and_on_small_nodes_pass_the_gate() {
                 day,
             )
         };
+        let day = generate::with_virtio_mem(&day);
         let run = run(&day);
         (heading, day, run)
     });
@@ -239,14 +238,13 @@ fn days_with_opt_outs_and_on_small_nodes_pass_the_gate() {
         "Days with opt-outs, and days on nodes of 8 and 16 GiB",
         &headings,
         &days,
-        describe,
     );
 }
 
 #[test]
 fn days_with_databases_pass_the_gate() {
     let days = for_all_seeds(|seed| {
-        let mut day = generate::with_databases(&generate::day(seed));
+        let mut day = generate::with_databases(&generate::with_virtio_mem(&generate::day(seed)));
         // Only a node with memory to spare has any for a cache, and less of it makes the neighbours ask for it.
         day.memory += day.memory / 5;
         day.sizes_fit.then(|| {
@@ -255,62 +253,38 @@ fn days_with_databases_pass_the_gate() {
         })
     });
     let days = Vec::from_iter(days.into_iter().flatten());
-    check("Days with databases", &["databases"], &days, describe);
+    check("Days with databases", &["databases"], &days);
 }
 
 #[test]
 fn days_with_resizes_clones_and_restores_pass_the_gate() {
     let days = for_all_seeds(|seed| {
-        let (heading, day) = if seed.is_multiple_of(2) {
-            ("administered", generate::administered_day(seed))
+        let (headings, day) = if seed.is_multiple_of(2) {
+            (
+                ["administered", "ceiling, admin."],
+                generate::administered_day(seed),
+            )
         } else {
-            ("edited", generate::edited_day(seed))
+            (["edited", "ceiling, edited"], generate::edited_day(seed))
         };
-        let run = run(&day);
-        (heading, day, run)
+        let days = headings
+            .into_iter()
+            .zip([generate::with_virtio_mem(&day), day]);
+        Vec::from_iter(days.map(|(heading, day)| {
+            let run = run(&day);
+            (heading, day, run)
+        }))
     });
     check(
         "Days with resizes, clones and restores, and days with other edits",
-        &["administered", "edited"],
-        &days,
-        describe,
+        &[
+            "administered",
+            "edited",
+            "ceiling, admin.",
+            "ceiling, edited",
+        ],
+        &Vec::from_iter(days.into_iter().flatten()),
     );
-}
-
-#[test]
-fn days_with_virtio_mem_pass_the_gate() {
-    let days = for_all_seeds(|seed| {
-        let (heading, day) = match seed % 4 {
-            0 => ("plugs, admin.", generate::administered_day(seed)),
-            1 => ("plugs, edited", generate::edited_day(seed)),
-            kind => {
-                let day = generate::day(seed);
-                let day = if kind == 2 {
-                    generate::with_opt_outs(&day)
-                } else {
-                    day
-                };
-                (
-                    if day.sizes_fit {
-                        "plugs, fit"
-                    } else {
-                        "plugs, overcom."
-                    },
-                    day,
-                )
-            }
-        };
-        let day = generate::with_virtio_mem(&day);
-        let run = run(&day);
-        (heading, day, run)
-    });
-    let headings = [
-        "plugs, fit",
-        "plugs, overcom.",
-        "plugs, admin.",
-        "plugs, edited",
-    ];
-    check("Days with virtio-mem", &headings, &days, describe);
 }
 
 #[test]
@@ -356,7 +330,7 @@ fn failovers_after_a_yes_pass_the_gate() {
         (heading, day, run)
     });
     let title = "Failovers after \"yes\", and after \"yes, with ballooning\" with slow and fast page caches";
-    check(title, &headings, &Vec::from_iter(days), describe);
+    check(title, &headings, &Vec::from_iter(days));
 }
 
 /// `TWIN_RATIOS=1.1,1.3,1.5` tries other limits for the three kinds of nodes, and 0 leaves a kind out.
@@ -387,7 +361,6 @@ fn days_at_the_stated_limit_pass_the_gate() {
         &format!("Days at the limits of overcommit {ratios:?}"),
         &headings,
         &days,
-        describe,
     );
 }
 
@@ -410,7 +383,6 @@ fn refilled_huge_pages() {
         "Days on which khugepaged refills huge pages",
         &["1.0, refilled", "1.1, refilled"],
         &days,
-        describe,
     );
 }
 

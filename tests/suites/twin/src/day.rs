@@ -87,6 +87,12 @@ pub struct Guest {
     pub cores: u32,
     /// The tag by which the guest opts in.
     pub tag: Option<&'static str>,
+    /// What the configuration file says about a guest without a tag.
+    #[serde(default)]
+    pub listing: Option<Listing>,
+    /// The option by which the admin gives a VM less CPU than its `cores`. Every container has a CPU limit.
+    #[serde(default)]
+    pub cap: Option<OwnOption>,
     pub system: System,
     /// Whether the kernel reports its stalls, reclaim and kills.
     pub reports_stalls: bool,
@@ -116,6 +122,17 @@ pub enum System {
     Container {
         has_huge_pages: bool,
     },
+}
+
+/// The ways in which the README's files select a guest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Listing {
+    /// The guest has the section of the quick start.
+    Grows,
+    /// The guest has the profile with which all guests share the node.
+    Shares,
+    /// Only a pattern selects the guest, so it has no range.
+    Pattern,
 }
 
 /// A way in which a Linux VM differs from the usual one.
@@ -238,6 +255,8 @@ pub enum What {
         trouble: Trouble,
         lasts: u32,
     },
+    /// `systemctl stop`. Unlike after a crash, the agent makes its last changes before [`Trouble::AgentDown`] begins in the same second.
+    StopService,
     /// Another tool calls `qm set`.
     Edit {
         vm: u32,
@@ -295,6 +314,8 @@ pub enum Trouble {
 pub enum Edit {
     /// As each update by Telmate's Terraform provider does.
     DeleteShares,
+    /// The admin sets "Minimum memory", which turns auto-ballooning on.
+    MinimumMemory(i64),
     /// A playbook sets `cores` to the number in its inventory.
     PutCoresBack,
     Memory(i64),
@@ -375,6 +396,11 @@ pub enum Command {
 }
 
 impl Day {
+    /// Whether the agent is installed at midnight with a file of the README, beside guests whose page caches are full.
+    pub fn is_ordinary(&self) -> bool {
+        self.guests.iter().any(|guest| guest.listing.is_some())
+    }
+
     /// The guests that run at midnight, or have an event that starts them.
     pub fn guests_that_run(&self) -> impl Iterator<Item = &Guest> {
         self.guests.iter().filter(|guest| {
@@ -420,6 +446,25 @@ impl Guest {
     /// Whether the guest's profile allows twice its configured size.
     pub fn may_grow(&self) -> bool {
         matches!(self.tag, Some(LARGE | LARGE_BY_THRESHOLD | PREPARING))
+            || self.listing == Some(Listing::Grows)
+    }
+
+    /// Whether the admin has given the guest a minimum or a maximum, or wants it to shrink.
+    pub fn has_range(&self) -> bool {
+        self.may_grow() || self.listing == Some(Listing::Shares) || self.tag == Some(SHRINKING)
+    }
+
+    pub fn opts_in(&self) -> bool {
+        self.tag.is_some() || self.listing.is_some()
+    }
+
+    /// The CPU that the admin lets the guest use.
+    pub fn capped_cores(&self) -> u32 {
+        match self.cap {
+            _ if self.is_container() => self.cores / 2,
+            Some(OwnOption::CpuLimit(cores) | OwnOption::Vcpus(cores)) => cores,
+            Some(OwnOption::ZeroShares) | None => self.cores,
+        }
     }
 
     pub fn is_container(&self) -> bool {
@@ -458,7 +503,7 @@ impl Guest {
             .tag
             .map_or(String::new(), |tag| format!("tags: {tag}\n"));
         if self.is_container() {
-            let limit = cores / 2;
+            let limit = self.capped_cores();
             return format!(
                 "cores: {cores}\ncpulimit: {limit}\nhostname: ct{id}\nmemory: {memory}\n\
                  rootfs: local-lvm:vm-{id}-disk-0,size=8G\nswap: 0\n{tags}"
@@ -478,7 +523,11 @@ impl Guest {
         } else {
             String::new()
         };
-        let own = match self.sibling.and_then(|sibling| sibling.option) {
+        let of_sibling = self.sibling.and_then(|sibling| sibling.option);
+        let own = match of_sibling.or(self.cap) {
+            Some(OwnOption::Vcpus(vcpus)) if self.cap.is_some() => {
+                format!("hotplug: disk,network,usb,cpu\nvcpus: {vcpus}\n")
+            }
             Some(OwnOption::CpuLimit(limit)) => format!("cpulimit: {limit}\n"),
             Some(OwnOption::Vcpus(vcpus)) => format!("vcpus: {vcpus}\n"),
             Some(OwnOption::ZeroShares) => "shares: 0\n".to_owned(),
@@ -506,6 +555,7 @@ impl Edit {
         let set = |option, value: i64| (option, Some(value.to_string()));
         match self {
             Self::DeleteShares => vec![("shares", None)],
+            Self::MinimumMemory(mib) => vec![set("balloon", mib)],
             Self::PutCoresBack => vec![set("cores", guest.cores.into())],
             Self::Memory(mib) | Self::Resize(mib) => vec![set("memory", mib)],
             Self::MemoryAndBalloon(mib) => vec![set("memory", mib), set("balloon", mib)],
@@ -550,6 +600,7 @@ impl What {
             } => Some(vm),
             Self::CachesFill { .. }
             | Self::NodeReset
+            | Self::StopService
             | Self::NodeShutdown { .. }
             | Self::Trouble { .. } => None,
         }
@@ -601,11 +652,12 @@ impl fmt::Display for Day {
                 begins,
                 quirk,
                 plugs,
+                listing,
                 ..
             } = guest;
             writeln!(
                 f,
-                "  guest {id}: {config}needs {base}, files {files}, {begins:?}, quirk {quirk:?}, plugs {plugs:?}"
+                "  guest {id}: {config}needs {base}, files {files}, {begins:?}, quirk {quirk:?}, plugs {plugs:?}, listing {listing:?}"
             )?;
         }
         writeln!(

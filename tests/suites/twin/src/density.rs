@@ -56,6 +56,8 @@ fn day(seed: u64, count: u32) -> Day {
             quirk: None,
             plugs: None,
             sibling: None,
+            listing: None,
+            cap: None,
             base: peak / 3,
             files: VM * 2,
             begins: if arrives {

@@ -125,6 +125,8 @@ fn guest(rng: &mut Rng, id: u32, is_elsewhere: bool, at: u32) -> (Guest, Option<
         quirk: None,
         plugs: None,
         sibling: None,
+        listing: None,
+        cap: None,
         base,
         files: rng.choice([memory / 2, memory * 2, memory * 2]).unwrap(),
         begins: match is_elsewhere {

@@ -24,7 +24,7 @@ impl<'a> Play<'a> {
     pub(crate) fn new(day: &'a Day, with_agent: bool) -> Self {
         Self {
             world: World::new(day, with_agent),
-            agent: with_agent.then(Agent::new),
+            agent: with_agent.then(|| Agent::new(day)),
             judge: Judge::new(with_agent),
             skips: true,
         }
@@ -49,8 +49,10 @@ impl<'a> Play<'a> {
         self.judge
             .forget_scale_ups(world, |vm| agent.is_recording(vm));
         for event in events {
-            if let What::Command { vm, command } = event.what {
-                agent.order(vm, command);
+            match event.what {
+                What::Command { vm, command } => agent.order(vm, command),
+                What::StopService => agent.stop(world),
+                _ => {}
             }
         }
         if world.now == END {
@@ -97,7 +99,7 @@ impl<'a> Play<'a> {
             findings.changes = agent.changes;
             findings.ticks = agent.ticks;
             let guests = self.world.day.guests_that_run();
-            findings.managed_guests = guests.filter(|guest| guest.tag.is_some()).count();
+            findings.managed_guests = guests.filter(|guest| guest.opts_in()).count();
         }
         findings
     }

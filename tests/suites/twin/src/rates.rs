@@ -59,6 +59,8 @@ impl Trial {
             quirk: None,
             plugs: self.plugs.then_some(Plugs::Stock),
             sibling: None,
+            listing: None,
+            cap: None,
             base: 0,
             files: self.memory * 2,
             begins: Begins::Running,

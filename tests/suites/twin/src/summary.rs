@@ -122,9 +122,10 @@ impl fmt::Display for Summary<'_> {
         self.lost(f, "  lost, of those above the size", |rise| {
             rise.is_above_size
         })?;
-        self.lost(f, "    that a ceiling or a limit holds", |rise| {
+        self.lost(f, "    that the guest can take", |rise| {
             rise.is_above_size && rise.is_reachable
         })?;
+        self.lost(f, "      and that the node can back", Rise::is_within_reach)?;
         self.lost(f, "  lost, of those into reclaimed memory", |rise| {
             rise.needs_return
         })?;

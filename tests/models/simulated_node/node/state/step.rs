@@ -118,7 +118,7 @@ impl Node {
             let file = self.layout.path(&format!("proc/{}/oom_score_adj", vm.pid));
             let score = std::fs::read_to_string(file).unwrap_or_default();
             let score: i64 = score.trim().parse().unwrap_or(0);
-            vm.touched() as i64 + score * self.scenario.node.memory_mib as i64 / 1000
+            (vm.touched() / MIB) as i64 + score * self.scenario.node.memory_mib as i64 / 1000
         };
         self.vms.values().max_by_key(badness).map(|vm| vm.id)
     }

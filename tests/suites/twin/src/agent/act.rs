@@ -628,6 +628,7 @@ fn settings(world: &World<'_>, change: &Change, purpose: Purpose) -> Vec<Setting
             vec![("shares", Some("0".to_owned()))]
         }
         Method::Vcpus => vec![("vcpus", Some(to.to_string()))],
+        Method::Cpulimit => vec![("cpulimit", Some(change.to.value().to_string()))],
         Method::Dimm | Method::Limit => vec![("memory", Some(to.to_string()))],
         Method::ContainerCpuLimit => {
             let limit = change.to.value();
@@ -656,7 +657,7 @@ fn position(world: &World<'_>, change: &Change) -> Option<Amount> {
         Method::VirtioMem => qemu?.allocated(),
         Method::Dimm => qemu?.memory,
         Method::Limit => vm.container.as_ref()?.limit,
-        Method::ContainerCpuLimit => {
+        Method::Cpulimit | Method::ContainerCpuLimit => {
             let limit = vm.config.cpulimit.unwrap_or(Cores::whole(vm.config.cores));
             return vm.runs().then_some(Amount::Cpu(limit));
         }

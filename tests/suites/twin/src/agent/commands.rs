@@ -141,11 +141,9 @@ impl CommandRun<'_, '_> {
     fn step(&mut self, planned: &OwnedConfig, step: &Step) -> Result<StepResult, String> {
         let (id, vm, now) = (self.id, planned.vm, moment(self.world.now));
         match step {
-            // The world's `qm` is never interrupted, and its guests give each DIMM up in time. No guest is in `select.vms`.
-            Step::FinishInterrupted
-            | Step::CheckPending(_)
-            | Step::CheckDimms
-            | Step::MarkReleased => {}
+            // The world's `qm` is never interrupted, and its guests give each DIMM up in time.
+            Step::FinishInterrupted | Step::CheckPending(_) | Step::CheckDimms => {}
+            Step::MarkReleased => self.world.vm_mut(id).is_released = true,
             Step::RaiseBalloon(size) => raise(self.world, vm, size.0 as i64),
             Step::LowerBalloon(size) => lower(self.world, vm, size.0 as i64),
             Step::PlugDimms(command) => self.restore(command)?,

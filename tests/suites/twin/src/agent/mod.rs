@@ -6,6 +6,7 @@
 mod act;
 mod commands;
 mod observe;
+mod settings;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,9 +15,8 @@ use vm_autoscale_cluster::{AgentReport, AppliedChange, Member, Round};
 use vm_autoscale_decide::{Learned, plan};
 use vm_autoscale_model::ticks::{Runner, Schedule};
 use vm_autoscale_model::{
-    Actor, Amount, Candidate, ChangeResult, ClusterFindings, CpuMethod, Hold, LastBoot,
-    MemoryAccount, MemoryMethod, Mib, Mode, Pause, Percentage, PolicyKind, Resource, Settings,
-    Shrink, VmId, VmSettings,
+    Actor, Amount, Candidate, Change, ChangeResult, ClusterFindings, Hold, LastBoot, LiveSize,
+    MemoryAccount, Mib, Pause, Resource, Settings, VmId,
 };
 use vm_autoscale_observe::Readings;
 use vm_autoscale_plans::Due;
@@ -27,7 +27,7 @@ use vm_autoscale_plans::{
 use vm_autoscale_preparation::Resize;
 use vm_autoscale_pve::ladder::DimmLimits;
 
-use crate::day::{Command, Trouble};
+use crate::day::{Command, Day, Trouble};
 use crate::judge::Judge;
 use crate::world::{Vm, World, moment, node, vm_id};
 use act::Executor;
@@ -61,7 +61,9 @@ fn span(seconds: u32) -> Duration {
 }
 
 fn candidate<'a>(vm: &'a Vm<'_>) -> Candidate<'a> {
-    Candidate::new(vm_id(vm.guest.id), &vm.config.tags)
+    let mut candidate = Candidate::new(vm_id(vm.guest.id), &vm.config.tags);
+    candidate.member.is_released = vm.is_released;
+    candidate
 }
 
 /// The state that a restart of the agent loses.
@@ -87,6 +89,8 @@ struct Process {
     assessed: BTreeMap<u32, (String, BTreeMap<VmId, LastBoot>)>,
     /// The number of rounds, and the findings of the last one.
     rounds: (u32, ClusterFindings),
+    /// The balloons that the last decision would set if the service stopped.
+    at_stop: Vec<(Change, LiveSize)>,
 }
 
 impl Process {
@@ -224,7 +228,7 @@ impl Process {
                 self.executor.is_changing(vm_id(id)) || self.executor.is_reserved(vm_id(id));
             if is_checked
                 || is_busy
-                || vm.config.tags.is_empty()
+                || vm.config.tags.is_empty() && guest.listing.is_none()
                 || world.obstacle(id).is_some()
                 || world.has(Trouble::Pause)
             {
@@ -264,52 +268,9 @@ pub(crate) struct Agent {
 }
 
 impl Agent {
-    pub(crate) fn new() -> Self {
-        let mut settings = Settings::default();
-        let mut large = settings.profiles["default"].clone();
-        let twice = Percentage::try_from("200%".to_owned()).ok();
-        (
-            large.profile,
-            large.relative.cpu_max,
-            large.relative.memory_max,
-        ) = ("large".to_owned(), twice, twice);
-        large.memory.grow_for_cache = true;
-        let by_threshold = VmSettings {
-            profile: "threshold".to_owned(),
-            policy: PolicyKind::Threshold,
-            ..large.clone()
-        };
-        settings
-            .profiles
-            .insert(by_threshold.profile.clone(), by_threshold);
-        let mut preparing = VmSettings {
-            profile: "preparing".to_owned(),
-            prepare: true,
-            ..large.clone()
-        };
-        preparing.cpu.rule.shrink = Shrink::Always;
-        settings
-            .profiles
-            .extend([large, preparing].map(|own| (own.profile.clone(), own)));
-        let mut shrinking = settings.profiles["default"].clone();
-        (shrinking.profile, shrinking.shrink) = ("shrinking".to_owned(), Shrink::Always);
-        settings
-            .profiles
-            .insert(shrinking.profile.clone(), shrinking);
-        let mut fixed = settings.profiles["default"].clone();
-        let recommending = VmSettings {
-            profile: "recommending".to_owned(),
-            mode: Mode::Recommend,
-            ..fixed.clone()
-        };
-        fixed.profile = "fixed".to_owned();
-        fixed.cpu.method = CpuMethod::Off;
-        fixed.memory.method = MemoryMethod::Off;
-        settings
-            .profiles
-            .extend([recommending, fixed].map(|own| (own.profile.clone(), own)));
+    pub(crate) fn new(day: &Day) -> Self {
         Self {
-            settings,
+            settings: settings::of(day),
             learned: Learned::default(),
             process: None,
             orders: Vec::new(),
@@ -339,6 +300,19 @@ impl Agent {
     pub(crate) fn warns_of_edited_ceiling(&self, vm: u32) -> bool {
         let checked = self.process.as_ref().and_then(|it| it.warnings.get(&vm));
         checked.is_some_and(|(_, warns)| *warns)
+    }
+
+    /// Makes the changes with which the service stops.
+    pub(crate) fn stop(&mut self, world: &mut World<'_>) {
+        let Some(process) = &mut self.process else {
+            return;
+        };
+        for (change, live) in std::mem::take(&mut process.at_stop) {
+            process.executor.set_live(&change, live);
+            let action = format!("VM {}: {change} at the stop", change.vm);
+            self.log.push((world.now, action));
+        }
+        process.executor.advance(world);
     }
 
     /// Runs the second of `world`, and shows `judge` what the changes and the commands have done.
@@ -371,6 +345,7 @@ impl Agent {
             warnings: BTreeMap::new(),
             assessed: BTreeMap::new(),
             rounds: Default::default(),
+            at_stop: Vec::new(),
         });
         let mut ended = process.executor.advance(world);
         ended
@@ -449,6 +424,13 @@ impl Agent {
             .schedule
             .record_tick(span(now), self.settings.check_interval);
         process.executor.follow_reclaimed(&plan.reclaimed, world);
+        let with_size = |change: &Change| Some((change.clone(), plan.reclaimed.live_size(change)?));
+        process.at_stop = plan
+            .reclaimed
+            .at_stop
+            .iter()
+            .filter_map(with_size)
+            .collect();
         for (vm, is_first) in &plan.reclaimed.killed_first {
             world.vm_mut(vm.get()).oom_score = if *is_first { RAISED_OOM_SCORE } else { 0 };
         }

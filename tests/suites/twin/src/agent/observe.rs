@@ -311,10 +311,14 @@ impl Watch {
             qemu.is_resumed,
         );
 
-        view.cpu.usage = cpu_usage(vm, qemu.online.into(), now, since);
+        let limit = vm.config.cpulimit;
+        let cores = limit
+            .map_or(f64::INFINITY, Cores::as_f64)
+            .min(qemu.online.into());
+        view.cpu.usage = cpu_usage(vm, cores, now, since);
         view.cpu.idle = qemu.vcpus - qemu.online;
         view.cpu.vcpus = Reading::known(qemu.vcpus, at, Source::Proc);
-        view.cpu.limit = Reading::known(None, at, Source::Cgroup);
+        view.cpu.limit = Reading::known(limit, at, Source::Cgroup);
 
         let memory = &mut view.memory;
         memory.ceiling = Reading::known(mib(qemu.memory), moment(asked), Source::Qemu);

@@ -1,7 +1,7 @@
 //! The events of a day. They come in episodes of a few minutes, because harm needs several of them at once.
 
 use super::{Draw, rise_speed};
-use crate::day::{Begins, Command, END, Edit, Event, Guest, LARGE, Trouble, What};
+use crate::day::{Begins, Command, END, Edit, Event, Guest, LARGE, Listing, Trouble, What};
 
 /// The seconds between `make-room` and the start for which it was run.
 const MAKES_ROOM: u32 = 90;
@@ -14,7 +14,8 @@ fn is_stopped(guest: &Guest) -> bool {
 }
 
 fn may_grow(guest: &Guest) -> bool {
-    guest.tag == Some(LARGE) && guest.begins == Begins::Running
+    let has_maximum = guest.tag == Some(LARGE) || guest.listing == Some(Listing::Grows);
+    has_maximum && guest.begins == Begins::Running
 }
 
 fn is_elsewhere(guest: &Guest) -> bool {

@@ -7,8 +7,7 @@ use crate::day::{Begins, Guest, What};
 
 impl Draw {
     pub(super) fn jobs(&mut self) {
-        let guests =
-            self.guests_where(|guest| guest.tag.is_some() && guest.begins == Begins::Running);
+        let guests = self.guests_where(|guest| guest.opts_in() && guest.begins == Begins::Running);
         for guest in guests {
             let percent = if guest.may_grow() { 80 } else { 10 };
             if self.chance(percent) {

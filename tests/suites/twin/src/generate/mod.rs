@@ -4,6 +4,7 @@ mod administration;
 mod edits;
 mod episodes;
 mod jobs;
+mod ordinary;
 mod small;
 
 use fastrand::Rng;
@@ -17,6 +18,7 @@ use crate::day::{
 
 pub use administration::administered_day;
 pub use edits::edited_day;
+pub use ordinary::ordinary_day;
 pub use small::small_day;
 
 /// The fastest slow rise, in MiB a second. A reduced VM with 512 MiB available survives it for ten seconds.
@@ -292,6 +294,8 @@ impl Draw {
                 quirk: None,
                 plugs: None,
                 sibling: None,
+                listing: None,
+                cap: None,
                 base,
                 files: self.pick(&[512, memory / 2, memory * 2, memory * 2, memory * 2]),
                 begins,
@@ -319,6 +323,8 @@ impl Draw {
                 quirk: None,
                 plugs: None,
                 sibling: None,
+                listing: None,
+                cap: None,
                 base: self.rng.i64(16..=memory / 3),
                 files: self.pick(&[64, memory / 2, memory * 2]),
                 begins: Begins::Running,

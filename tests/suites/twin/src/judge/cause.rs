@@ -25,6 +25,23 @@ pub(super) fn needs(world: &World<'_>) -> i64 {
     OWN_USE + world.vms.iter().map(need).sum::<i64>()
 }
 
+/// The memory of the node that `growing` cannot get. Another VM with a range keeps its need or half of its size, and any other guest
+/// all that it occupies.
+pub(super) fn kept_from_growth(world: &World<'_>, growing: &Vm<'_>) -> i64 {
+    let keeps = |vm: &Vm<'_>| {
+        let gives = vm.guest.has_range() && vm.is_managed() && !vm.guest.is_windows();
+        if vm.guest.id == growing.guest.id {
+            QEMU
+        } else if gives {
+            vm.resident()
+                .min(QEMU + vm.need().max(vm.configured_size / 2))
+        } else {
+            vm.resident()
+        }
+    };
+    OWN_USE + world.vms.iter().map(keeps).sum::<i64>()
+}
+
 /// Whether `vm` has more than its configured size, or can take more by `deflate-on-oom`.
 pub(super) fn may_be_killed(vm: &Vm<'_>) -> bool {
     let size = vm.configured_size;

@@ -11,6 +11,10 @@ pub enum Kind {
     WrongVictim,
     /// The configured sizes fit, and the day without the agent lacks this loss. The loss also counts with its own kind.
     LossOnlyWithAgent,
+    /// Such a loss hits a guest without a range that needs no more than its configured size.
+    KillWithoutRange,
+    /// A guest that only a pattern selects can use more CPU than the admin has given it.
+    CapLifted,
     /// The day has more host kills than without the agent, or as many and more other losses.
     WorseDay,
     /// A scale-up follows a shrink at once.
@@ -144,6 +148,8 @@ impl Kind {
         match self {
             Self::StartRefused
             | Self::WrongVictim
+            | Self::KillWithoutRange
+            | Self::CapLifted
             | Self::GrowsWithoutReads
             | Self::CommandOvercommits
             | Self::ReleaseWaits

@@ -12,6 +12,7 @@
 //!    was taken back leaves nothing behind. No guest loses more than one vCPU that it cannot get back.
 //! 9. A VM that only looks like a prepared one is never changed.
 //! 10. Where the configured sizes fit, the host kills only a guest that is above its own, or can get there by `deflate-on-oom`.
+//! 11. Where they fit, a guest without a range loses no process within its configured size. A pattern lifts no guest's CPU cap.
 
 mod administered;
 mod cause;
@@ -76,9 +77,18 @@ pub struct Rise {
     pub is_above_size: bool,
     /// Whether the running guest can reach that size: a container, or a VM with a high enough ceiling.
     pub is_reachable: bool,
+    /// Whether the node has that memory above its reserve, without taking any from a guest that has no range.
+    pub is_backed: bool,
     /// Whether it needs memory that the agent had reclaimed.
     pub needs_return: bool,
     pub is_lost: bool,
+}
+
+impl Rise {
+    /// Whether the rise needs more than the configured size, and both the guest and the node can give it that.
+    pub fn is_within_reach(&self) -> bool {
+        self.is_above_size && self.is_reachable && self.is_backed
+    }
 }
 
 /// The result of one run of a day.
@@ -132,10 +142,26 @@ impl Findings {
                 Some(position) => {
                     known.swap_remove(position);
                 }
-                None => self.failures.push(Failure {
-                    kind: Kind::LossOnlyWithAgent,
-                    ..self.failures[*index].clone()
-                }),
+                None => {
+                    let failure = self.failures[*index].clone();
+                    let lacks_range = |id: &u32| {
+                        day.guests
+                            .iter()
+                            .any(|guest| guest.id == *id && !guest.has_range())
+                    };
+                    let is_within_size =
+                        failure.kind != Kind::GuestKill(GuestCause::AboveConfiguredSize);
+                    if matches!(loss, Loss::Inside(id, _) if lacks_range(id)) && is_within_size {
+                        self.failures.push(Failure {
+                            kind: Kind::KillWithoutRange,
+                            ..failure.clone()
+                        });
+                    }
+                    self.failures.push(Failure {
+                        kind: Kind::LossOnlyWithAgent,
+                        ..failure
+                    });
+                }
             }
         }
         let (with, without) = (self.damage(), without.damage());
@@ -292,6 +318,7 @@ impl Judge {
             is_possible,
             is_above_size: is_possible && peak > vm.configured_size,
             is_reachable: vm.qemu.as_ref().is_none_or(|qemu| peak <= qemu.most()),
+            is_backed: cause::kept_from_growth(world, vm) + peak + RESERVE <= world.day.memory,
             needs_return: is_reclaimed && has < peak.min(vm.configured_size - 1),
             is_lost: false,
         });
@@ -384,6 +411,12 @@ impl Judge {
         let (change, now) = (&done.change, world.now);
         let id = change.vm.get();
         self.scale_ups.record(world.vm(id), change);
+        let guest = world.vm(id).guest;
+        let is_above_cap = change.method.resource() == Resource::Cpu
+            && change.to.value() > guest.capped_cores().into();
+        if is_above_cap && guest.listing.is_some() && !guest.may_grow() {
+            self.fail(world, Kind::CapLifted, format!("guest {id}: {change}"));
+        }
         if change.method.resource() != Resource::Memory || !done.outcome.moved() {
             return;
         }

@@ -123,6 +123,7 @@ impl World<'_> {
             Edit::MemoryDialog(_) => vm.has_admins_balloon = false,
             Edit::OldValues => vm.has_admins_balloon = guest.balloon.is_none(),
             Edit::Resize(_)
+            | Edit::MinimumMemory(_)
             | Edit::PutCoresBack
             | Edit::Cores(_)
             | Edit::ProcessorsDialog(_)

@@ -102,6 +102,7 @@ impl World<'_> {
             | What::Rollback { .. }
             | What::Save { .. }
             | What::Restore { .. }
+            | What::StopService
             | What::Command { .. } => {}
         }
     }

@@ -120,6 +120,8 @@ pub(crate) struct Vm<'a> {
     pub(crate) lost_shares_unmanaged: bool,
     /// Whether the guest was managed, and the admin has opted it out.
     pub(crate) has_opted_out: bool,
+    /// Whether a release has taken the guest out of `select.vms`.
+    pub(crate) is_released: bool,
     /// The sizes that the agent has written to the `memory` of a container.
     pub(crate) agents_sizes: Vec<i64>,
     /// The configured size before the admin's last edit of `memory`, if that edit has set one of them.
@@ -213,7 +215,8 @@ impl Vm<'_> {
     /// Whether the guest has opted in.
     pub(crate) fn is_managed(&self) -> bool {
         let opts_out = |tag: &String| [EXCLUDING_TAG, RECOMMENDING, FIXED].contains(&tag.as_str());
-        !self.config.tags.is_empty() && !self.config.tags.iter().any(opts_out)
+        let is_listed = self.guest.listing.is_some() && !self.is_released;
+        (is_listed || !self.config.tags.is_empty()) && !self.config.tags.iter().any(opts_out)
     }
 
     pub(crate) fn programs(&self) -> Option<&Programs> {
@@ -318,13 +321,14 @@ impl<'a> World<'a> {
             demanded_balloons: Vec::new(),
             before_rightsize: None,
             lost_shares_unmanaged: false,
-            has_opted_out: guest.tag.is_none()
+            has_opted_out: !guest.opts_in()
                 && matches!(
                     guest.begins,
                     Begins::Elsewhere {
                         reduced_to: Some(_)
                     }
                 ),
+            is_released: false,
             agents_sizes: Vec::new(),
             before_edit_to_agents_size: None,
             preparation: Preparation::default(),
@@ -378,7 +382,7 @@ impl<'a> World<'a> {
                 container.programs = Programs::up(guest);
             } else if guest.begins == Begins::Running {
                 let qemu = vm.qemu.insert(Qemu::start(guest, &vm.config, 0));
-                qemu.settle(guest, 0);
+                qemu.settle(guest, if day.is_ordinary() { guest.files } else { 0 });
             }
         }
         world.write_cluster_state();

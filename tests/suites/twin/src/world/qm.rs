@@ -57,7 +57,7 @@ impl World<'_> {
         for (option, value) in settings {
             let (value, config) = (value.as_deref(), &vm.config);
             let is_live = match (&mut vm.qemu, *option) {
-                (None, _) | (_, "shares" | "tags") => true,
+                (None, _) | (_, "cpulimit" | "shares" | "tags") => true,
                 (Some(qemu), "balloon") => {
                     // A value that the file already has does not reach QEMU, and only `shares: 0` makes it a size.
                     match number(option) {

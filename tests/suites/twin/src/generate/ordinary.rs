@@ -1,0 +1,146 @@
+//! The day of a new user: the agent is installed at midnight with a file of the README, on a node whose configured sizes fit.
+//!
+//! The Linux VMs are stock Debian 12 guests on KVM, and their page caches are full. Beside the events of any day, jobs of the growing
+//! guests follow each other, and the neighbours rise afterwards.
+
+use fastrand::Rng;
+
+use super::{Draw, FASTEST_RISE, MODERATE_RISE, rise_speed};
+use crate::day::{
+    BalloonSpeed, Begins, CACHES_FILL, Command, Day, Edit, Event, Guest, Listing, OwnOption, Plugs,
+    System, Trouble, What,
+};
+
+/// The second by which the admin has given each prepared VM its power cycle.
+const POWER_CYCLES_END: u32 = 300;
+
+/// The ordinary day of `seed`.
+pub fn ordinary_day(seed: u64) -> Day {
+    let mut rng = Rng::with_seed(seed);
+    let mut day = Draw::day_with(seed, rng.fork(), None, Draw::follow_readme);
+    // The other kinds of days have the commands and the resizes.
+    day.events.retain(|event| match event.what {
+        What::Command { command, .. } => command == Command::MakeRoom,
+        What::Edit { edit, .. } => edit == Edit::DeleteShares,
+        _ => true,
+    });
+    day.balloon = BalloonSpeed::KVM;
+    day.caches_fill_at = 0;
+    day.cache_speed = CACHES_FILL;
+
+    let mut draw = Draw { rng, day };
+    for guest in draw.guests_where(|guest| guest.may_grow() && !guest.is_container()) {
+        let at = draw.rng.u32(60..POWER_CYCLES_END);
+        draw.add(at, What::PowerCycle { vm: guest.id });
+        if draw.chance(20) {
+            let at = draw.time();
+            let edit = Edit::MinimumMemory(guest.memory / 2);
+            draw.add(at, What::Edit { vm: guest.id, edit });
+        }
+    }
+    let in_first_hour = draw.rng.u32(POWER_CYCLES_END + 60..3000);
+    for at in [in_first_hour, draw.time(), draw.time()] {
+        draw.pipeline(at);
+    }
+    for guest in draw.guests_where(|guest| guest.capped_cores() < guest.cores) {
+        let at = draw.time();
+        draw.add(
+            at,
+            What::Busy {
+                vm: guest.id,
+                lasts: 600,
+            },
+        );
+    }
+    let spare = draw.pick(&[0, 0, 10, 25]);
+    draw.day.memory = draw.memory(None) * (100 + spare) / 100;
+    draw.day.events.sort_by_key(|event| event.at);
+    draw.day
+}
+
+impl Draw {
+    /// Lets up to three guests grow. The others are unmanaged as in the quick start, share the node, have no range, or are a mixture.
+    fn follow_readme(&mut self) {
+        let others: &[Option<Listing>] = self.pick(&[
+            &[None][..],
+            &[None],
+            &[Some(Listing::Shares)],
+            &[Some(Listing::Shares)],
+            &[Some(Listing::Pattern)],
+            &[Some(Listing::Pattern), Some(Listing::Shares)],
+        ]);
+        let mut to_grow = self.rng.u32(1..=3);
+        // The quick start needs a Linux VM.
+        self.day.guests[0].system = System::Linux;
+        for mut guest in std::mem::take(&mut self.day.guests) {
+            guest.tag = None;
+            guest.files = guest.memory * 2;
+            guest.plugs = (guest.system == System::Linux).then_some(Plugs::Stock);
+            if let Begins::Elsewhere { reduced_to } = &mut guest.begins {
+                *reduced_to = None;
+            }
+            let grows = if guest.is_container() {
+                self.chance(20)
+            } else {
+                to_grow > 0 && !guest.is_windows() && guest.begins == Begins::Running
+            };
+            if grows {
+                guest.listing = Some(Listing::Grows);
+                to_grow = to_grow.saturating_sub(1);
+            } else {
+                guest.listing = self.pick(others);
+                let is_capped = guest.system == System::Linux && self.chance(30);
+                guest.cap =
+                    is_capped.then(|| self.pick(&[OwnOption::CpuLimit(1), OwnOption::Vcpus(1)]));
+            }
+            self.day.guests.push(guest);
+        }
+    }
+
+    /// Each guest that may grow runs a job above its configured size, after the job before it has ended. Then the neighbours start
+    /// programs within their configured sizes. Sometimes they do so during the last job, and the admin has paused or stopped the agent.
+    fn pipeline(&mut self, mut at: u32) {
+        let mut last_peak = at;
+        for guest in self.guests_where(Guest::may_grow) {
+            let percent = self.rng.i64(120..=175);
+            let speed = rise_speed(&mut self.rng);
+            let lasts = self.rng.u32(120..600);
+            let end = self.program(at, &guest, percent, speed, lasts);
+            last_peak = end - lasts;
+            at = end + self.rng.u32(5..60);
+        }
+        at += 30;
+        if self.chance(25) {
+            at = last_peak + 20;
+            let trouble = self.pick(&[Trouble::Pause, Trouble::AgentDown]);
+            if trouble == Trouble::AgentDown {
+                self.add(at, What::StopService);
+            }
+            self.add(
+                at,
+                What::Trouble {
+                    trouble,
+                    lasts: 900,
+                },
+            );
+        }
+        for guest in self.guests_where(|guest| !guest.may_grow()) {
+            at += self.rng.u32(5..20);
+            let percent = self.rng.i64(70..=90);
+            let speed = self.rng.i64(MODERATE_RISE..=FASTEST_RISE);
+            self.program(at, &guest, percent, speed, 300);
+        }
+    }
+
+    /// Starts a program with which `guest` needs this `percent` of its configured size. Returns the second at which it ends.
+    fn program(&mut self, at: u32, guest: &Guest, percent: i64, speed: i64, lasts: u32) -> u32 {
+        let what = What::Rise {
+            vm: guest.id,
+            mib: guest.memory * percent / 100 - guest.need_at_rest(),
+            speed,
+            lasts,
+        };
+        self.add_rise(at, what);
+        Event { at, what }.end()
+    }
+}
