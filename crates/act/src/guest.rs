@@ -9,7 +9,7 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
 use vm_autoscale_model::{Amount, Change, Method, Mib, Moment, OutcomeCause, Reason, VmId};
 use vm_autoscale_pve::online_vcpus::OnlineVcpus;
-use vm_autoscale_pve::process::QemuProcess;
+use vm_autoscale_pve::process::{QemuProcess, VcpuThread};
 use vm_autoscale_pve::qmp;
 
 /// The reaction of the guest to a scale-up.
@@ -108,8 +108,22 @@ pub(super) async fn check_process(layout: &Layout, vm: VmId) -> Result<(), Outco
     }
 }
 
+/// The vCPU threads of `vm`, in the order of their numbers.
+pub(super) async fn vcpu_threads(
+    layout: &Layout,
+    vm: VmId,
+) -> Result<Vec<VcpuThread>, OutcomeCause> {
+    let layout = layout.clone();
+    read_process(vm, move || {
+        let process = QemuProcess::find(&layout, vm).map_err(OutcomeCause::from_error)?;
+        let process = process.ok_or(OutcomeCause::ProcessEnded)?;
+        process.vcpu_threads().map_err(OutcomeCause::from_error)
+    })
+    .await
+}
+
 /// Watches the threads of `vm` until all `plugged` vCPUs run, or the time `limit` is over.
-async fn reaction_to_vcpus(
+pub(super) async fn reaction_to_vcpus(
     layout: &Layout,
     vm: VmId,
     plugged: u32,
@@ -118,13 +132,7 @@ async fn reaction_to_vcpus(
     let began = Instant::now();
     let mut online = OnlineVcpus::default();
     loop {
-        let files = layout.clone();
-        let threads = read_process(vm, move || {
-            let process = QemuProcess::find(&files, vm).map_err(OutcomeCause::from_error)?;
-            let process = process.ok_or(OutcomeCause::ProcessEnded)?;
-            process.vcpu_threads().map_err(OutcomeCause::from_error)
-        });
-        let threads = match threads.await {
+        let threads = match vcpu_threads(layout, vm).await {
             Ok(threads) if threads.is_empty() => {
                 return GuestReaction::Unreported(OutcomeCause::NoVcpuThreads);
             }

@@ -1,5 +1,5 @@
 //! Brings plugged vCPUs online through the guest agent, and the memory of virtio-mem. With `guest_agent: online`, DIMMs
-//! follow too.
+//! follow too, and so do the vCPUs that the guest's admin has taken offline.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -9,15 +9,15 @@ use tokio::time::{Instant, sleep};
 
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    Change, GuestAgentUse, GuestKind, Method, Mib, Mode, NodeName, Power, Reason, Resource,
-    Selection, Settings, Snapshot, VmId, lock,
+    Amount, Change, GuestAgentUse, GuestKind, Method, Mib, Mode, NodeName, Power, Reason, Resource,
+    Selection, Settings, Snapshot, VmId, VmView, lock,
 };
-use vm_autoscale_pve::guest_agent::{GuestAgentError, GuestAgents};
+use vm_autoscale_pve::guest_agent::{GuestAgentError, GuestAgents, Plugged};
 
 use crate::guest::ONLINE_TIMEOUT_AT_BOOT;
 
 /// The pauses before the visits after a plug. The guest lists a new device only when it has handled the ACPI event.
-const AFTER_PLUG: [Duration; 3] = [
+pub(super) const AFTER_PLUG: [Duration; 3] = [
     Duration::from_millis(200),
     Duration::from_secs(1),
     Duration::from_secs(3),
@@ -79,25 +79,21 @@ impl Onliner {
             };
             let is_free = vm.lock.is_none() && vm.hold.is_none() && vm.running_changes.is_empty();
             let is_due = visits.last.is_none_or(|last| last.elapsed() >= AGAIN_AFTER);
-            // Without CPU hotplug, only the guest's admin can have taken a vCPU offline.
-            let may_be_plugged = vm.can.vcpus.obstacle().is_none();
             let offline = [
                 (visits.is_explicit && vm.memory.offline > Some(Mib::ZERO))
-                    .then_some(Resource::Memory),
-                (vm.cpu.idle > 0 && (visits.is_explicit || may_be_plugged))
-                    .then_some(Resource::Cpu),
+                    .then_some(Plugged::Memory),
+                unused_vcpus(vm, visits.is_explicit),
             ];
             // It takes a while until a vCPU that an admin has plugged counts as offline.
             // A reading counts only when a visit can follow it, so that no plug is missed.
             let vcpus = vm.cpu.vcpus.get().filter(|_| is_free && !vm.cpu.is_booting);
-            let has_more = vcpus.is_some_and(|vcpus| {
-                visits
-                    .vcpus
-                    .replace(vcpus)
-                    .is_some_and(|earlier| vcpus > earlier)
-            });
-            if has_more && !vm.set_by_agent.contains(&Method::Vcpus) && is_auto() {
-                let steps = AFTER_PLUG.map(|pause| (pause, Resource::Cpu));
+            let earlier = vcpus.and_then(|vcpus| visits.vcpus.replace(vcpus));
+            if let Some(earlier) = earlier
+                && vcpus > Some(earlier)
+                && !vm.set_by_agent.contains(&Method::Vcpus)
+                && is_auto()
+            {
+                let steps = AFTER_PLUG.map(|pause| (pause, Plugged::VcpusFrom(earlier)));
                 tokio::spawn(self.clone().visit(vm.id, steps.into()));
             }
             if is_free && is_due && offline != [None, None] && is_auto() {
@@ -105,7 +101,7 @@ impl Onliner {
                 let now = offline
                     .into_iter()
                     .flatten()
-                    .map(|resource| (Duration::ZERO, resource));
+                    .map(|plugged| (Duration::ZERO, plugged));
                 tokio::spawn(self.clone().visit(vm.id, now.collect()));
             }
         }
@@ -113,10 +109,16 @@ impl Onliner {
 
     /// Brings online what `change` has plugged. Does not wait.
     pub(super) fn after(&self, change: &Change) {
-        let plugs = change.grows() && matches!(change.method, Method::Vcpus | Method::Dimm);
-        if plugs && let Some(visits) = lock(&self.allowed).get_mut(&change.vm) {
+        let plugged = match (change.method, change.from) {
+            (Method::Vcpus, Amount::Cpu(from)) => Plugged::VcpusFrom(from.ceil()),
+            (Method::Dimm, _) => Plugged::Memory,
+            _ => return,
+        };
+        if change.grows()
+            && let Some(visits) = lock(&self.allowed).get_mut(&change.vm)
+        {
             visits.vcpus = None;
-            let steps = AFTER_PLUG.map(|pause| (pause, change.method.resource()));
+            let steps = AFTER_PLUG.map(|pause| (pause, plugged));
             let (onliner, vm, boots) = (
                 self.clone(),
                 change.vm,
@@ -124,7 +126,7 @@ impl Onliner {
             );
             tokio::spawn(async move {
                 if boots {
-                    onliner.await_guest_agent(vm).await;
+                    onliner.await_guest_agent(vm, plugged).await;
                 }
                 onliner.visit(vm, steps.into()).await;
             });
@@ -148,11 +150,11 @@ impl Onliner {
             .is_some_and(|visits| visits.is_explicit || resource == Resource::Cpu)
     }
 
-    /// Waits until the guest agent of a booting guest has answered a request to bring its vCPUs online.
-    async fn await_guest_agent(&self, vm: VmId) {
+    /// Waits until the guest agent of a booting guest has answered a request to bring the `plugged` devices online.
+    async fn await_guest_agent(&self, vm: VmId, plugged: Plugged) {
         let end = Instant::now() + ONLINE_TIMEOUT_AT_BOOT;
-        while Instant::now() < end && self.is_allowed(vm, Resource::Cpu) {
-            match self.agents.bring_online(vm, Resource::Cpu).await {
+        while Instant::now() < end && self.is_allowed(vm, plugged.resource()) {
+            match self.agents.bring_online(vm, plugged).await {
                 Ok(_) | Err(GuestAgentError::Unsuitable) => return,
                 Err(_) => sleep(WHILE_BOOTING).await,
             }
@@ -160,13 +162,14 @@ impl Onliner {
     }
 
     /// Brings each resource online after its pause.
-    async fn visit(self, vm: VmId, steps: Vec<(Duration, Resource)>) {
-        for (pause, resource) in steps {
+    async fn visit(self, vm: VmId, steps: Vec<(Duration, Plugged)>) {
+        for (pause, plugged) in steps {
+            let resource = plugged.resource();
             sleep(pause).await;
             if !self.is_allowed(vm, resource) {
                 return;
             }
-            match self.agents.bring_online(vm, resource).await {
+            match self.agents.bring_online(vm, plugged).await {
                 Ok(0) | Err(GuestAgentError::Locked | GuestAgentError::Unsuitable) => {}
                 Ok(_) => {
                     tracing::debug!("VM {vm}: asked the guest agent to bring {resource} online")
@@ -182,4 +185,21 @@ impl Onliner {
             }
         }
     }
+}
+
+/// The vCPUs to bring online in a `vm` in which some have never run.
+fn unused_vcpus(vm: &VmView, is_explicit: bool) -> Option<Plugged> {
+    if vm.cpu.idle == 0 {
+        return None;
+    }
+    if is_explicit {
+        return Some(Plugged::VcpusFrom(0));
+    }
+    // Without CPU hotplug, only the guest's admin can have taken a vCPU offline. After a migration, such a vCPU has a new thread, and
+    // looks like a plugged one.
+    if vm.can.vcpus.obstacle().is_some() || vm.resumed {
+        return None;
+    }
+    let first = vm.cpu.vcpus.get()?.saturating_sub(vm.cpu.idle);
+    Some(Plugged::VcpusFrom(first))
 }

@@ -1,21 +1,24 @@
 //! The work of the executor for commands such as `release`: it restores settings, and reads and removes the
 //! shared data of a guest.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use crate::blocking::blocking;
 use crate::executor::Executor;
-use crate::guest::POLL_INTERVAL;
+use crate::guest::{GuestReaction, ONLINE_TIMEOUT, POLL_INTERVAL, reaction_to_vcpus, vcpu_threads};
 use crate::judge::CommandResult;
 use crate::lxc::Group;
+use crate::online::AFTER_PLUG;
 use vm_autoscale_cluster::restore::SetCommand;
 use vm_autoscale_cluster::{VmFacts, is_only_record, mark_released, release_user_settings};
 use vm_autoscale_host::clock;
 use vm_autoscale_model::{
     Actor, ConfiguredOptions, GuestKind, Mib, OutcomeCause, ReleaseWarning, VmId,
 };
+use vm_autoscale_pve::guest_agent::{GuestAgents, Plugged};
 use vm_autoscale_pve::{VmConfig, pmxcfs};
 
 /// The time limit for reading settings back.
@@ -203,6 +206,42 @@ impl Executor {
             has: limit.ok().flatten(),
             configured,
             why,
+        }
+    }
+
+    /// The number of the first vCPU above all that the guest of `vm` has used; `None` if that is unknown, or the VM does not run.
+    pub async fn first_unused_vcpu(&self, vm: VmId) -> Option<u32> {
+        let threads = vcpu_threads(&self.layout, vm).await.ok()?;
+        let last_used = threads.iter().rfind(|thread| thread.has_run())?;
+        Some(last_used.index + 1)
+    }
+
+    /// Checks that the guest of `vm` uses the vCPUs that a release has `plugged`. If it does not bring them online by itself, and
+    /// `may_ask` is set, its guest agent is asked to.
+    pub async fn await_vcpus(
+        &self,
+        vm: VmId,
+        plugged: Range<u32>,
+        may_ask: bool,
+    ) -> Option<ReleaseWarning> {
+        let reaction = |limit| reaction_to_vcpus(&self.layout, vm, plugged.end, limit);
+        // Nothing tries again after a release, so an earlier time-out of the guest agent must not count.
+        let agents = GuestAgents::new(self.layout.clone(), self.node.clone());
+        for pause in AFTER_PLUG {
+            if !may_ask || reaction(pause).await == GuestReaction::UsesAll {
+                break;
+            }
+            let asked = agents.bring_online(vm, Plugged::VcpusFrom(plugged.start));
+            if let Err(why) = asked.await {
+                tracing::debug!("VM {vm}: its restored vCPUs may still be offline: {why}");
+            }
+        }
+        let (reaction, ()) = tokio::join!(reaction(ONLINE_TIMEOUT), agents.finish());
+        match reaction {
+            GuestReaction::UsesAll | GuestReaction::Unreported(OutcomeCause::ProcessEnded) => None,
+            GuestReaction::UsesPart(why) | GuestReaction::Unreported(why) => {
+                Some(ReleaseWarning::VcpusOffline { plugged, why })
+            }
         }
     }
 

@@ -1,5 +1,6 @@
 //! The result of a release, and its parts that an admin must finish or check.
 
+use std::ops::Range;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -84,6 +85,13 @@ pub enum ReleaseWarning {
         configured: u32,
         /// Sockets × cores.
         most: u32,
+    },
+    /// The guest was not seen to use the vCPUs that it got back.
+    VcpusOffline {
+        /// The numbers of these vCPUs.
+        plugged: Range<u32>,
+        /// What was read back.
+        why: OutcomeCause,
     },
     /// A container keeps more memory than its configured size.
     LimitKept {

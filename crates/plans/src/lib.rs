@@ -29,7 +29,9 @@ pub use assessment::{Assessment, Due};
 pub use held_memory::{HELD_FOR_START, HeldMemory, memory_at_start};
 pub use inputs::{CommandReadings, Inputs, Needed};
 pub use prepare::{Prepare, PrepareOrder, UndoPrepare};
-pub use release::{Release, dimms_missing, is_listed, released_size, without_opt_in};
+pub use release::{
+    Release, dimms_missing, is_listed, may_online_vcpus, released_size, without_opt_in,
+};
 pub use rightsize::Rightsize;
 pub use step::{FileEdit, RecordChange, Step, StepResult};
 

@@ -442,6 +442,15 @@ pub fn is_listed<F>(inputs: &Inputs<'_, F>) -> Result<bool, Refusal> {
     Ok(!select.vms.is_empty() && select.manages_by_list(&inputs.candidate()?))
 }
 
+/// Whether the guest's settings are known to let its guest agent bring vCPUs online.
+pub fn may_online_vcpus<F>(inputs: &Inputs<'_, F>) -> bool {
+    let Ok(guest) = inputs.candidate() else {
+        return false;
+    };
+    let settings = inputs.settings.after_opt_in(&guest);
+    settings.is_ok_and(|own| own.guest_agent.onlines_vcpus())
+}
+
 /// The tags of a guest that do not opt it in, as written in its configuration.
 pub fn without_opt_in<'c>(config: &'c VmConfig, settings: &Settings) -> Vec<&'c str> {
     let stays = |tag: &&str| settings.profile_of_tag(&tag.to_ascii_lowercase()).is_none();

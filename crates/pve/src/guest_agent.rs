@@ -73,6 +73,33 @@ impl GuestAgentError {
     }
 }
 
+/// The devices that a guest is asked to bring online.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Plugged {
+    /// The vCPUs from this number on. Proxmox VE plugs them in order (QemuServer.pm: qemu_cpu_hotplug), and Linux numbers them in that
+    /// order from 0. A lower vCPU that is offline stays so, because the guest's admin can have wanted that.
+    VcpusFrom(u32),
+    /// All memory blocks.
+    Memory,
+}
+
+impl Plugged {
+    /// The resource of the devices.
+    pub fn resource(self) -> Resource {
+        match self {
+            Self::VcpusFrom(_) => Resource::Cpu,
+            Self::Memory => Resource::Memory,
+        }
+    }
+
+    fn includes(self, number: u32) -> bool {
+        match self {
+            Self::VcpusFrom(first) => number >= first,
+            Self::Memory => true,
+        }
+    }
+}
+
 /// Whether `config` is that of a VM with a guest agent that runs Linux, or may do so.
 pub fn has_guest_agent(config: &VmConfig) -> bool {
     config.agent && (config.is_linux() || config.has_unknown_system())
@@ -118,18 +145,14 @@ impl GuestAgents {
         .await
     }
 
-    /// Brings the offline vCPUs or memory blocks of the guest online. Returns how many the guest was asked for.
+    /// Brings the `plugged` vCPUs or memory blocks online. Returns how many the guest was asked for.
     ///
     /// # Errors
     /// The agent cannot be asked, or its answer does not fit the size of the VM.
-    pub async fn bring_online(
-        &self,
-        vm: VmId,
-        resource: Resource,
-    ) -> Result<usize, GuestAgentError> {
+    pub async fn bring_online(&self, vm: VmId, plugged: Plugged) -> Result<usize, GuestAgentError> {
         self.unless_silent(vm, async {
             let mut visit = self.begin_visit(vm).await?;
-            commands::bring_online(&mut visit.session, resource, &visit.config).await
+            commands::bring_online(&mut visit.session, plugged, &visit.config).await
         })
         .await
     }
@@ -142,7 +165,7 @@ impl GuestAgents {
         self.unless_silent(vm, async {
             let mut visit = self.begin_visit(vm).await?;
             commands::keep_memory_online(&mut visit.session).await?;
-            commands::bring_online(&mut visit.session, Resource::Memory, &visit.config)
+            commands::bring_online(&mut visit.session, Plugged::Memory, &visit.config)
                 .await
                 .map(drop)
         })

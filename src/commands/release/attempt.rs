@@ -4,9 +4,9 @@ use crate::commands::Context;
 use crate::commands::run::{problem, run_command, with_inputs};
 use vm_autoscale_api::Released;
 use vm_autoscale_cluster::{restore_command_from_notes, unknown_line};
-use vm_autoscale_model::{GuestKind, ReleaseWarning, VmId};
+use vm_autoscale_model::{GuestKind, ReleaseWarning, SizeOption, VmId};
 use vm_autoscale_observe::moved_balloon;
-use vm_autoscale_plans::{Refusal, Release, is_listed};
+use vm_autoscale_plans::{Refusal, Release, is_listed, may_online_vcpus};
 
 /// A finished release.
 #[derive(Debug)]
@@ -73,10 +73,62 @@ pub(crate) async fn attempt(
 ) -> Result<ReleaseResult, Refusal> {
     let vm = release.released.vmid;
     // Store a clone's shared data first: after a partial restore, its sizes no longer identify its source.
-    context.executor.facts(vm).await.map_err(String::from)?;
-    run_command(context, vm, &mut release).await?;
+    let facts = context.executor.facts(vm).await.map_err(String::from)?;
+    let has_set_vcpus = facts.is_some_and(|facts| facts.baseline.was_set(SizeOption::Vcpus));
+    let before = VcpusBefore::read(context, vm).await?;
+    let ran = run_command(context, vm, &mut release).await;
+    if let Some(before) = before {
+        // An interrupted attempt can have plugged the vCPUs already.
+        let warning = before.bring_online(context, vm, has_set_vcpus && ran.is_ok());
+        release.released.warn(warning.await);
+    }
+    ran?;
     Ok(ReleaseResult {
         released: release.released,
         settings: release.restored.map(|settings| settings.to_string()),
     })
+}
+
+/// The vCPUs of a running VM before an attempt.
+struct VcpusBefore {
+    plugged: u32,
+    first_unused: u32,
+    /// Whether `guest_agent` allows bringing vCPUs online. The tags that select the profile are gone after the attempt.
+    may_ask: bool,
+}
+
+impl VcpusBefore {
+    /// `None` for a container, and for a VM that does not run.
+    async fn read(context: &Context, vm: VmId) -> Result<Option<Self>, Refusal> {
+        let Some(first_unused) = context.executor.first_unused_vcpu(vm).await else {
+            return Ok(None);
+        };
+        let (guest, may_ask) =
+            with_inputs(context, vm, Default::default(), may_online_vcpus).await?;
+        Ok(Some(Self {
+            plugged: guest.config.plugged_vcpus(),
+            first_unused,
+            may_ask,
+        }))
+    }
+
+    /// Brings online the vCPUs that were plugged since, and `also_earlier` ones that have never run.
+    async fn bring_online(
+        self,
+        context: &Context,
+        vm: VmId,
+        also_earlier: bool,
+    ) -> Option<ReleaseWarning> {
+        let first = if also_earlier {
+            self.first_unused.min(self.plugged)
+        } else {
+            self.plugged
+        };
+        let plugged = first..context.executor.config(vm).await.ok()?.plugged_vcpus();
+        if plugged.is_empty() {
+            return None;
+        }
+        let executor = &context.executor;
+        executor.await_vcpus(vm, plugged, self.may_ask).await
+    }
 }

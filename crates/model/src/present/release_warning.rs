@@ -12,6 +12,7 @@ impl fmt::Display for ReleaseWarning {
             Self::BalloonNeeded { vm, configured, needs } => write!(f, "the running VM is not reduced to {configured}: the guest needs {needs} now, and keeps its memory until its next power cycle; {}", release_again(*vm)),
             Self::BalloonLimited(memory) => write!(f, "balloon is set to {memory}, the present or pending memory: the earlier value was larger"),
             Self::VcpusLimited { configured, most } => write!(f, "vcpus is set to {most} instead of {configured}: the present or pending sockets × cores allow no more"),
+            Self::VcpusOffline { plugged, why } => write!(f, "the restored vCPUs may be offline: {why}; run `chcpu -e {}-{}` in the guest, or reboot it", plugged.start, plugged.end.saturating_sub(1)),
             Self::LimitKept { vm, has: Some(has), configured, why } => write!(f, "memory stays at {has} instead of {configured}: {why}; {}", release_again(*vm)),
             Self::LimitKept { vm, has: None, configured, why } => write!(f, "memory is not restored to {configured}: {why}; {}", release_again(*vm)),
             Self::DimmsKept { has, configured, command } => write!(f, "memory stays at {has} (it was {configured}): a release unplugs no DIMMs of a running VM; after a shutdown: {command}"),

@@ -7,9 +7,10 @@ use serde::de::IgnoredAny;
 use serde_json::json;
 
 use super::GuestAgentError::{self, Invalid};
+use super::Plugged;
 use super::session::Session;
 use crate::VmConfig;
-use vm_autoscale_model::{Mib, Resource};
+use vm_autoscale_model::Mib;
 
 /// The start of /proc/meminfo that has `MemTotal` and `MemAvailable`.
 const MEMINFO_BYTES: usize = 512;
@@ -60,7 +61,7 @@ pub(super) async fn keep_memory_online(session: &mut Session) -> Result<(), Gues
 
 pub(super) async fn bring_online(
     session: &mut Session,
-    resource: Resource,
+    plugged: Plugged,
     config: &VmConfig,
 ) -> Result<usize, GuestAgentError> {
     /// A vCPU or a memory block.
@@ -70,15 +71,15 @@ pub(super) async fn bring_online(
         number: u32,
         online: bool,
     }
-    let (get, set, list, key, most) = match resource {
-        Resource::Cpu => (
+    let (get, set, list, key, most) = match plugged {
+        Plugged::VcpusFrom(_) => (
             "guest-get-vcpus",
             "guest-set-vcpus",
             "vcpus",
             "logical-id",
             u64::from(config.max_vcpus()),
         ),
-        Resource::Memory => (
+        Plugged::Memory => (
             "guest-get-memory-blocks",
             "guest-set-memory-blocks",
             "mem-blks",
@@ -91,7 +92,8 @@ pub(super) async fn bring_online(
     if parts.len() as u64 > most {
         return Err(Invalid("it lists more than the VM has"));
     }
-    let offline = parts.iter().filter(|part| !part.online).take(AT_ONCE);
+    let is_wanted = |part: &&Part| !part.online && plugged.includes(part.number);
+    let offline = parts.iter().filter(is_wanted).take(AT_ONCE);
     let wanted = Vec::from_iter(offline.map(|part| json!({key: part.number, "online": true})));
     if !wanted.is_empty() {
         // The vCPU threads and the balloon statistics show the effect, so the answer does not count.

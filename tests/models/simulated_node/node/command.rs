@@ -66,6 +66,13 @@ pub enum Command {
         /// VMID.
         vm: u32,
     },
+    /// Takes a vCPU offline from inside, as `chcpu -d` does.
+    TakeOffline {
+        /// VMID.
+        vm: u32,
+        /// The number of the vCPU.
+        vcpu: u32,
+    },
     /// Begins the live migration of a VM from the node that has its configuration file: locks the file, runs the hookscript,
     /// and starts the QEMU that receives the memory. The file stays on the other node.
     Incoming {

@@ -57,6 +57,11 @@ impl Node {
                 let vm = self.running(vm)?;
                 vm.guest.reboot(&mut vm.machine);
             }
+            Command::TakeOffline { vm, vcpu } => {
+                let vcpus = &mut self.running(vm)?.machine.vcpus;
+                let found = vcpus.iter_mut().find(|it| it.index == vcpu);
+                found.context("no such vCPU")?.online = false;
+            }
             Command::Incoming {
                 vm,
                 mib_per_s,

@@ -1,6 +1,7 @@
 //! Guests that leave new vCPUs offline.
 
 use super::{await_line, large_node, qm, run, start};
+use crate::support::command::Command;
 use crate::support::{Vm, eventually};
 
 #[test]
@@ -74,6 +75,61 @@ vms: {101: {cpu: {min: 1, max: 4}}}
     eventually("the guest runs on its maximum", || {
         node.vm(101).vcpus_online == 4
     });
+}
+
+#[test]
+fn a_vcpu_that_the_guests_admin_has_taken_offline_stays_offline() {
+    let vm = Vm::stock(101).cores(4).vcpus(3).set("hotplug", "cpu");
+    let node = large_node([vm.cpu(0.05)]);
+    node.control(&Command::TakeOffline { vm: 101, vcpu: 1 });
+    let daemon = start(&node, "select: {vms: [101]}");
+    qm(&node, "set 101 --vcpus 4");
+    eventually("the plugged vCPU is online", || {
+        node.vm(101).vcpus_online > 2
+    });
+    assert_eq!(node.vm(101).vcpus_online, 3, "{}", daemon.log());
+}
+
+/// Settings under which idle VMs shrink to two vCPUs within seconds.
+const SHRINKS: &str = "\
+select: {vms: [101, 102]}
+profiles:
+  default:
+    {watch_first: 0s, cooldown: {up: 1s, down: 1s}, policy: threshold, threshold: {stabilization: {down: 0s}},
+     cpu: {min: 2}, memory: {method: off}}
+";
+
+#[test]
+fn a_release_brings_online_only_the_vcpus_that_it_plugs_also_without_the_agent() {
+    let idle = |id| Vm::stock(id).cores(5).vcpus(4).set("hotplug", "cpu");
+    let node = large_node([101, 102].map(|id| idle(id).cpu(0.05)));
+    let daemon = start(&node, SHRINKS);
+    for vm in [101, 102] {
+        eventually("the guest shrinks", || node.vm(vm).vcpus == 2);
+    }
+    run(&node, "release 101").succeeded();
+    assert_eq!(node.vm(101).vcpus_online, 4);
+
+    daemon.stop();
+    node.control(&Command::TakeOffline { vm: 102, vcpu: 1 });
+    run(&node, "release 102 --offline").succeeded();
+    assert_eq!((node.vm(102).vcpus, node.vm(102).vcpus_online), (4, 3));
+}
+
+#[test]
+fn a_release_warns_of_vcpus_that_it_may_not_bring_online() {
+    let vm = Vm::stock(101).cores(5).vcpus(4).set("hotplug", "cpu");
+    let node = large_node([vm.cpu(0.05)]);
+    let daemon = start(&node, SHRINKS);
+    eventually("the guest shrinks", || node.vm(101).vcpus == 2);
+    daemon.stop();
+    node.write_config(&format!("{SHRINKS}vms: {{101: {{guest_agent: off}}}}\n"));
+    // The JSON has the warning in one line.
+    let released = run(&node, "release 101 --offline --output-format json");
+    assert_eq!(released.code, Some(3), "{released:?}");
+    let warning = "QEMU has 4 vCPUs, the guest uses 2; run `chcpu -e 2-3` in the guest";
+    assert!(released.stdout.contains(warning), "{released:?}");
+    assert_eq!(node.vm(101).vcpus_online, 2);
 }
 
 #[test]
