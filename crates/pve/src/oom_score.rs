@@ -25,6 +25,15 @@ const OF_CONTAINER: (&str, &str) = ("823", "14");
 /// # Errors
 /// The processes cannot be found, or a score cannot be written.
 pub fn set(layout: &Layout, kind: GuestKind, vm: VmId, is_raised: bool) -> io::Result<()> {
+    set_once(layout, kind, vm, is_raised)?;
+    // A process that has started during the first pass can have inherited the raised score.
+    if kind == GuestKind::Lxc && !is_raised {
+        set_once(layout, kind, vm, is_raised)?;
+    }
+    Ok(())
+}
+
+fn set_once(layout: &Layout, kind: GuestKind, vm: VmId, is_raised: bool) -> io::Result<()> {
     let (pids, raised, file, value) = match kind {
         GuestKind::Qemu => {
             let process = QemuProcess::find(layout, vm).map_err(io::Error::other)?;

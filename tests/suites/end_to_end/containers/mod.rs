@@ -2,6 +2,7 @@
 
 mod growth;
 mod memory_limit;
+mod oom_scores;
 
 use std::collections::BTreeSet;
 
