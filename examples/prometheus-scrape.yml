@@ -1,8 +1,8 @@
 # For prometheus.yml: the agent's metrics, which vm-autoscale-web serves (`systemctl enable --now vm-autoscale-web` on each
-# node). The API token needs the role PVEAuditor on /nodes:
+# node). The API token needs the role PVEAuditor on /:
 #   pveum user add prometheus@pve
 #   pveum user token add prometheus@pve scrape
-#   pveum acl modify /nodes --users prometheus@pve --tokens 'prometheus@pve!scrape' --roles PVEAuditor
+#   pveum acl modify / --users prometheus@pve --tokens 'prometheus@pve!scrape' --roles PVEAuditor
 scrape_configs:
   - job_name: vm-autoscale
     scheme: https

@@ -9,12 +9,14 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::timeout;
 
+use crate::access::Right;
 use crate::answer::{ApiProblem, ProblemCode};
 use crate::call::Call;
 use crate::fields::NoFields;
 use crate::openapi;
 use crate::response::{ApiResponse, ApiResult, data, unavailable};
 use crate::route::{Needs, Output, Route};
+use crate::visible::restrict_state;
 use vm_autoscale_host::clock;
 use vm_autoscale_metrics as metrics;
 use vm_autoscale_model::{Moment, lock};
@@ -63,26 +65,20 @@ async fn description(_: Call, _: NoFields) -> ApiResult {
         .map_err(|e| ApiProblem::new(ProblemCode::Failed, e.to_string()))
 }
 
-/// Removes from the report the guests that are not managed and that the caller may not see.
-async fn without_hidden_guests(
-    call: &Call,
-    mut state: Arc<State>,
-) -> Result<Arc<State>, ApiProblem> {
-    let Some(report) = state.report.clone() else {
+/// The state without what the caller may not see. Proxmox VE exports the metrics of all guests to a user with Sys.Audit on `/`
+/// (pve-manager, API2/Cluster/MetricServer.pm: `export`), and the answer about failover needs that privilege too.
+async fn visible_state(call: &Call) -> Result<Arc<State>, ApiProblem> {
+    let mut state = call.shared.state()?;
+    if call.has(&Right::on_cluster(&["Sys.Audit"])).await? {
         return Ok(state);
-    };
-    let Some(mut shown) = call.visible().await? else {
-        return Ok(state);
-    };
-    shown.extend(state.vms.iter().map(|vm| vm.vmid));
-    if report
-        .guests
-        .iter()
-        .any(|guest| !shown.contains(&guest.vmid))
-    {
-        let mut report = Arc::unwrap_or_clone(report);
-        report.guests.retain(|guest| shown.contains(&guest.vmid));
-        Arc::make_mut(&mut state).report = Some(Arc::new(report));
+    }
+    let viewer = call.viewer().await?;
+    let shown = Arc::make_mut(&mut state);
+    restrict_state(shown, &viewer);
+    shown.failover = None;
+    if let Some(report) = &mut shown.report {
+        let guests = &mut Arc::make_mut(report).guests;
+        guests.retain(|guest| viewer.sees_guest(guest.vmid));
     }
     Ok(state)
 }
@@ -90,7 +86,7 @@ async fn without_hidden_guests(
 /// The metrics, in the format that the client prefers.
 async fn scrape(call: Call, _: NoFields) -> ApiResult {
     let (shared, headers) = (&call.shared, &call.head.headers);
-    let state = without_hidden_guests(&call, shared.state()?).await?;
+    let state = visible_state(&call).await?;
     let counts = Arc::clone(&shared.counts);
     // The lock is not held while the disk is read. After a panic, the earlier counts are valid.
     let update = move |directory: &Path| {

@@ -145,7 +145,7 @@ fn no_route_names_a_hidden_vm_in_any_wording() {
 
     let check_all = || {
         for (method, template) in vm_autoscale_api::routes() {
-            // The metrics have all guests of the node, and the others are not JSON.
+            // The routes that are not JSON have a test of their own.
             let is_json =
                 !["metrics", "events/stream"].contains(&template) && !template.contains('.');
             if method == "GET" && is_json {
@@ -165,6 +165,46 @@ fn no_route_names_a_hidden_vm_in_any_wording() {
     assert_eq!(ask(&node, "POST", "node/reload", "").status, 500);
     crate::hand::decides(&daemon, 2);
     check_all();
+}
+
+#[test]
+fn the_metrics_and_the_ledgers_table_have_only_the_guests_that_proxmox_ve_would_show() {
+    crate::support::avoid_end_of_month();
+    let node = Node::with([Vm::new(101), Vm::new(104).name("payroll")]);
+    node.write_config("");
+    live(&node, "first entries");
+    let text = |path| {
+        whole(
+            &node,
+            "GET",
+            path,
+            "",
+            &["X-Forwarded-For: 203.0.113.9", CAROL],
+        )
+    };
+    let has_report = || text("metrics").contains("report_verdict{id=\"qemu/101\"");
+
+    // Sys.Audit on / is enough for the export of Proxmox VE.
+    node.write("var/lib/pve-sim/pvedaemon", "hides 104");
+    let daemon = running(&node);
+    assert!(text("metrics").contains("payroll"));
+    daemon.stop();
+
+    node.write("var/lib/pve-sim/pvedaemon", "hides 104 and /");
+    let _daemon = running(&node);
+    eventually("the metrics have the report", has_report);
+    assert!(node.agent(["metrics"]).stdout.contains("payroll"));
+    for (path, visible) in [
+        ("metrics", "guest_info{id=\"qemu/101\""),
+        ("ledger.csv", ",101,"),
+    ] {
+        let text = text(path);
+        assert!(text.contains(visible), "{text}");
+        assert!(
+            !text.contains("payroll") && !text.contains("qemu/104"),
+            "{text}"
+        );
+    }
 }
 
 #[test]
