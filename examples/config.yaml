@@ -333,5 +333,6 @@ metrics:
   # Whether to send the metrics to the InfluxDB servers under Datacenter, Metric Server.
   pve_servers: false
 
+# Without channels of your own, warnings go to the notification system of Proxmox VE; `channels: {}` turns that off.
 # Notifications: see /usr/share/doc/vm-autoscale/examples/notify.yaml. Values of this section are never logged or shown.
 notify: {}

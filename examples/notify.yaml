@@ -14,6 +14,7 @@ notify:
   # The day and the time of the weekly summary, by the node's clock; off by default. One agent sends it for the cluster.
   weekly: monday 08:00
 
+  # Without channels, the agent has one of the type pve, for warnings and errors. `channels: {}` sends nothing.
   channels:
     # You choose the name. notify-test, the journal and status use it.
     phone:

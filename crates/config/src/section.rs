@@ -318,6 +318,12 @@ impl<'a> Section<'a> {
         self.entries.is_empty()
     }
 
+    /// Whether `key` is written as `{}`. A key whose children are all commented out is not.
+    pub fn has_empty_map(&self, key: &str) -> bool {
+        let entry = self.entries.iter().find(|entry| entry.key == key);
+        entry.is_some_and(|entry| matches!(&entry.value.value, Value::Map(map) if map.is_empty()))
+    }
+
     /// Reports all keys that were not read as unknown.
     pub fn finish(self) {
         let unknown = |entry: &&Entry| !self.queried_keys.contains(&self.present_name(entry));

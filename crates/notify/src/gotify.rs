@@ -84,7 +84,7 @@ impl Gotify {
                 .body(body.to_string())
         };
         let url = endpoint(&self.url.0);
-        let answered = http::exchange(&self.http, url, &secrets, request).await?;
+        let answered = http::exchange(&self.http, url, secrets, request).await?;
         // Gotify answers with the stored message. The login page of a proxy would also have the status 200.
         match serde_json::from_str::<MessageIds>(&answered.body) {
             Ok(_) => Ok(()),

@@ -112,7 +112,7 @@ impl Heartbeat {
         let url = secrets.read(&self.url).await?.parse();
         let url = url.map_err(|_| SendResult::refused("has no valid address as its url"))?;
         let request = |client: Client, url: Url| client.get(url);
-        http::exchange(&self.http, url, &secrets, request).await?;
+        http::exchange(&self.http, url, secrets, request).await?;
         Ok(())
     }
 }

@@ -146,13 +146,18 @@ pub(super) struct HttpReply {
     location: Option<Url>,
 }
 
-/// Sends one request to `url` and returns a successful answer. Texts of the answer never contain `secrets`.
+/// Sends one request to `url` and returns a successful answer. Texts of the answer never contain `secrets`, or more of `url`
+/// than its origin.
 pub(super) async fn exchange(
     settings: &Http,
     url: Url,
-    secrets: &Secrets<'_>,
+    mut secrets: Secrets<'_>,
     request: impl FnOnce(Client, Url) -> RequestBuilder,
 ) -> Result<HttpReply, SendResult> {
+    secrets.add_address(&url);
+    if let Some(Address(proxy)) = &settings.proxy {
+        secrets.add_address(proxy);
+    }
     let client = client(settings, &url).await?;
     let response = request(client, url).send().await.map_err(|error| {
         let wrong = error.is_builder();

@@ -13,6 +13,7 @@ use super::channel::{Kind, Type};
 use super::heartbeat::Heartbeat;
 use super::message::examples;
 use super::preset::Preset;
+use super::pve::Pve;
 use super::secret::{Secret, SecretSource};
 use super::settings::{ChannelSettings, Route, Settings, Templates};
 use super::smtp::SmtpTls;
@@ -21,7 +22,7 @@ use super::weekly::Weekly;
 use vm_autoscale_config::{
     ConfigLayer, NotifySection, Scalar, Section, Tag, ValueOrSection, choices,
 };
-use vm_autoscale_model::Severity;
+use vm_autoscale_model::{Severity, Topic};
 
 /// The maximum number of channels.
 const CHANNELS: usize = 32;
@@ -70,8 +71,12 @@ impl NotifySection for Settings {
         let channels = channels.into_iter();
         let channels =
             channels.filter_map(|(name, section)| Some((name.value.0, channel(section)?)));
+        let mut channels = BTreeMap::from_iter(channels);
+        if channels.is_empty() && !section.has_empty_map("channels") {
+            channels.insert(Type::Pve.show(), default_channel());
+        }
         let settings = Self {
-            channels: channels.collect(),
+            channels,
             heartbeat: Heartbeat::read(section.section("heartbeat")),
             gather: gather.unwrap_or(built_in.gather),
             repeat_after: repeat_after.unwrap_or(built_in.repeat_after),
@@ -80,6 +85,14 @@ impl NotifySection for Settings {
         section.finish();
         settings
     }
+}
+
+/// The channel of a node without any. It leaves out the weekly summary, which it would take away from a node that has a channel for it.
+fn default_channel() -> ChannelSettings {
+    let mut channel = ChannelSettings::new(Kind::Pve(Pve::default()));
+    channel.route.events.extend(Topic::VARIANTS);
+    channel.route.events.remove(&Topic::Weekly);
+    channel
 }
 
 /// Reads one channel; `None` if a required key is missing or faulty.

@@ -1,9 +1,12 @@
 //! Secrets: their sources, and their protection against being printed.
 
+use std::cmp::Reverse;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use percent_encoding::percent_decode_str;
+use reqwest::Url;
 use serde::{Serialize, Serializer};
 
 use super::channel::{NodeContext, SendResult};
@@ -12,6 +15,10 @@ use vm_autoscale_host::file::read_start;
 
 /// The text that is printed instead of a secret.
 const REDACTED: &str = "<redacted>";
+
+/// The least bytes of a secret, and of a word in it, that are replaced. Shorter ones occur in any text.
+const SHORTEST: usize = 4;
+const SHORTEST_WORD: usize = 8;
 
 /// The maximum size of a secret: enough for a key or a long URL, and a limit for a wrong file.
 const LONGEST: u64 = 16 * 1024;
@@ -147,12 +154,35 @@ impl<'a> Secrets<'a> {
         Ok(text)
     }
 
-    /// `text` with each secret of at least 4 bytes replaced by [`REDACTED`].
+    /// Adds all of `url` except its origin, as it is sent and as a server decodes it. Many services have their token in the path.
+    pub(super) fn add_address(&mut self, url: &Url) {
+        let parts = [Some(url.path()), url.query(), url.password()];
+        for part in parts.into_iter().flatten() {
+            let decoded = percent_decode_str(part).decode_utf8_lossy();
+            self.read.extend([Secret::new(part), Secret::new(decoded)]);
+        }
+    }
+
+    /// `text` with each secret replaced by [`REDACTED`]. The long words of a secret are replaced too, because a server can quote a
+    /// token without the `Bearer` or the path around it.
     pub(super) fn redact(&self, text: &str) -> String {
-        let long_enough = self.read.iter().filter(|secret| secret.0.len() >= 4);
-        long_enough.fold(text.to_owned(), |text, secret| {
-            text.replace(secret.expose(), REDACTED)
-        })
+        let mut hidden = Vec::new();
+        for secret in self.read.iter().map(Secret::expose) {
+            hidden.extend((secret.len() >= SHORTEST).then_some(secret));
+            // The host of an address is no secret, and explains a failure.
+            let after_host = secret.splitn(4, '/').nth(3).unwrap_or_default();
+            let rest = if secret.contains("://") {
+                after_host
+            } else {
+                secret
+            };
+            let words = rest.split([' ', '/', '?', '&', '=']);
+            hidden.extend(words.filter(|word| word.len() >= SHORTEST_WORD));
+        }
+        // A short secret must not break up a longer one that contains it.
+        hidden.sort_by_key(|secret| Reverse(secret.len()));
+        let replace = |text: String, secret| text.replace(secret, REDACTED);
+        hidden.into_iter().fold(text.to_owned(), replace)
     }
 }
 
@@ -174,6 +204,28 @@ mod tests {
         };
         let echoed = secrets.redact("bad token hunter2-token!");
         assert_eq!(echoed, "bad token <redacted>!");
+    }
+
+    #[test]
+    fn no_quoted_part_of_an_address_or_a_header_shows_a_token() {
+        let url =
+            "https://bot:pass%21word@chat.example.com/hook/T01/to%3Aken-in-path?sig=token-in-query";
+        let mut secrets = Secrets {
+            credentials: None,
+            read: vec![Secret::new(url), Secret::new("Bearer token-in-header")],
+        };
+        secrets.add_address(&url.parse().unwrap());
+        for (quote, shown) in [
+            ("no /hook/T01/to%3Aken-in-path", "no <redacted>"),
+            ("no /hook/T01/to:ken-in-path", "no <redacted>"),
+            (r"T01\/to:ken-in-path", r"T01\/<redacted>"),
+            ("sig token-in-query", "sig <redacted>"),
+            ("wrong pass!word", "wrong <redacted>"),
+            ("wrong token-in-header", "wrong <redacted>"),
+            ("no hook at chat.example.com", "no hook at chat.example.com"),
+        ] {
+            assert_eq!(secrets.redact(quote), shown);
+        }
     }
 
     #[tokio::test]

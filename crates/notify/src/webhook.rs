@@ -216,7 +216,7 @@ impl Webhook {
             };
             request.headers(headers).body(text)
         };
-        http::exchange(&self.http, url, &secrets, request).await?;
+        http::exchange(&self.http, url, secrets, request).await?;
         Ok(())
     }
 }

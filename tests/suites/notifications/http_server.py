@@ -14,6 +14,7 @@ says what to answer:
   /silent              no answer at all, until the client goes away
   /half                the beginning of an answer, then the end of the connection
   /half-body/message   200 and half of the body that was announced
+  /quotes/…            404 with the path and the query of the request
   /megabyte            400 with a megabyte of bytes that are no UTF-8, among them what the client sent as a token
 """
 
@@ -65,6 +66,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         elif self.path == "/half-body/message":
             self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n{\"id\": 1, \"app")
             self.close_connection = True
+        elif self.path.startswith("/quotes/"):
+            self.reply(404, f"Cannot POST {self.path}".encode())
         elif self.path == "/megabyte":
             token = self.headers.get("Authorization", "").encode()
             self.reply(400, b"\xff\xfe" + token + b"\x1b[31m\r\nX: y\r\n" + b"\xc3" * (1 << 20))

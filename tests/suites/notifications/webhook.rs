@@ -186,6 +186,15 @@ async fn a_megabyte_of_rubbish_as_the_answer_becomes_one_clean_line_without_the_
 
 #[tokio::test]
 #[ignore = "needs python3"]
+async fn an_error_that_quotes_the_address_shows_neither_path_nor_query() {
+    let server = Server::http();
+    let answer = answer(kind(&server.url("quotes/T0/s3c?key=r3t"))).await;
+    let why = answer.failure_text().unwrap();
+    assert!(why.ends_with("Cannot POST <redacted>?<redacted>"), "{why}");
+}
+
+#[tokio::test]
+#[ignore = "needs python3"]
 async fn the_configured_proxy_is_used() {
     let proxy = Server::http();
     let through = Webhook {

@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::os::unix::fs::{FileExt, OpenOptionsExt, symlink};
+use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -84,6 +84,7 @@ impl Layout {
             "sys/fs/cgroup/qemu.slice",
             "sys/kernel/mm/transparent_hugepage/khugepaged",
             "usr/bin",
+            "usr/libexec",
             "usr/sbin",
             "var/lib/vm-autoscale",
             "var/lock/qemu-server",
@@ -97,6 +98,11 @@ impl Layout {
         relink(&self.root.join("usr/sbin/qm"), binary)?;
         relink(&self.root.join("usr/sbin/pct"), binary)?;
         relink(&self.root.join("usr/bin/pvesh"), binary)?;
+        // The notification system keeps each mail in one file.
+        let forwarder = self.path("usr/libexec/proxmox-mail-forward");
+        let script = format!("#!/bin/sh\nexec /bin/cat >>\"${{0%/*}}/../../{STATE_DIR}/mail\"\n");
+        self.replace_at(&forwarder, &script)?;
+        std::fs::set_permissions(forwarder, PermissionsExt::from_mode(0o755))?;
         self.replace(
             "sys/fs/cgroup/cgroup.controllers",
             "cpuset cpu io memory hugetlb pids\n",

@@ -161,3 +161,26 @@ fn new_settings_of_the_cluster_are_refused_if_they_are_faulty_or_contradict_the_
     assert_eq!(check(&own, "host: {max_cpu: 80%}\n"), CheckResult::Valid);
     assert_eq!(check(&none, two_cores), CheckResult::Valid);
 }
+
+#[test]
+fn the_channel_pve_exists_unless_the_admin_has_channels_or_an_empty_list() {
+    let own = "notify: {channels: {log: {type: command, program: /usr/bin/logger}}}\n";
+    let none = "notify: {channels: {}}\n";
+    for (node, cluster, names) in [
+        ("", "", &["pve"][..]),
+        ("notify: {weekly: monday 08:00}\n", "", &["pve"]),
+        ("notify:\n  channels:\n#    log: {}\n", "", &["pve"]),
+        (own, "", &["log"]),
+        ("", own, &["log"]),
+        (none, "", &[]),
+        ("", none, &[]),
+    ] {
+        let notify = read(node, cluster).unwrap().notify;
+        assert_eq!(
+            Vec::from_iter(notify.channels.keys()),
+            names,
+            "{node}{cluster}"
+        );
+        assert_eq!(notify.has_weekly_channel(), names == ["log"]);
+    }
+}
