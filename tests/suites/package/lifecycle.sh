@@ -129,23 +129,56 @@ it_says_on_removal_which_guests_keep_what_it_gave_them() {
   [ -e "$root/etc/pve/vm-autoscale/vms/101.json" ]
 }
 
-it_offers_on_a_terminal_to_give_back_what_guests_had() {
+# Replaces the installed program by one that only notes its arguments in /calls.
+note_calls() {
+  printf '#!/bin/sh\necho "$*" >>/calls\n' >"$root/usr/bin/vm-autoscale"
+  : >"$root/calls"
+}
+
+# Removes the package on a terminal, with the answer $1.
+remove_on_terminal() {
+  local remove="unshare --mount --pid --fork --mount-proc=$root/proc chroot $root apt-get remove -qy vm-autoscale"
+  echo "$1" | env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin TERM=dumb script -qec "$remove" /dev/null
+}
+
+it_releases_and_undoes_on_removal_without_a_terminal() {
   pretend_proxmox
   install_new
-  take_over 101
-  local remove="unshare --mount --pid --fork --mount-proc=$root/proc chroot $root apt-get remove -qy vm-autoscale"
-  echo y | env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin TERM=dumb script -qec "$remove" /dev/null >"$work/out"
-  says 'Restore their configured sizes now\?' <"$work/out"
-  # No guest can be restored without Proxmox VE. The removal continues, and names the remaining guests.
-  says 'To restore their configured sizes' <"$work/out"
+  note_calls
+  in_root apt-get remove -qy vm-autoscale
+  says '^release --all --undo-prepare --offline$' <"$root/calls"
+}
+
+it_releases_on_a_terminal_unless_the_answer_is_no() {
+  pretend_proxmox
+  install_new
+  note_calls
+  remove_on_terminal n | says 'undo their preparations\? \[Y/n\]'
+  does_not_say 'offline' <"$root/calls"
+  install_new
+  note_calls
+  remove_on_terminal ''
+  says '^release --all --undo-prepare --offline$' <"$root/calls"
   gone usr/bin/vm-autoscale
 }
 
-it_says_nothing_of_guests_when_it_is_upgraded() {
+it_stays_installed_while_a_release_waits_for_memory() {
+  pretend_proxmox
+  install_new
+  take_over 101
+  note_calls
+  install -D /dev/null "$root/var/lib/vm-autoscale/releases/101.json"
+  { in_root apt-get remove -qy vm-autoscale || true; } | says 'stays installed'
+  same "$(status_of_package)" installed
+}
+
+it_releases_nothing_and_says_nothing_of_guests_when_it_is_upgraded() {
   pretend_proxmox
   take_over 101
   install_old
+  note_calls
   install_new | does_not_say 'that vm-autoscale set'
+  does_not_say 'release' <"$root/calls"
 }
 
 it_leaves_nothing_behind_when_it_is_purged() {
@@ -173,7 +206,7 @@ it_names_the_command_that_clears_the_cluster_on_the_last_node() {
   take_over 101
   mkdir -p "$root/etc/pve/vm-autoscale/nodes"
   touch "$root/etc/pve/vm-autoscale/nodes/pve1.json"
-  in_root apt-get purge -qy vm-autoscale | says 'To delete them: rm -r /etc/pve/vm-autoscale'
+  in_root apt-get purge -qy vm-autoscale | says 'To delete them.*: rm -r /etc/pve/vm-autoscale; rm -rf /etc/pve/priv/vm-autoscale\*$'
   gone etc/pve/vm-autoscale/nodes/pve1.json
   [ -e "$root/etc/pve/vm-autoscale/vms/101.json" ]
 }
