@@ -20,6 +20,7 @@ use super::{
 };
 use crate::commands::{NodeLock, offline};
 use vm_autoscale_api::{ReleaseRequested, Released, Reply};
+use vm_autoscale_host::khugepaged;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::present::counted;
 use vm_autoscale_model::{GuestKind, VmId};
@@ -283,7 +284,8 @@ fn release_many(
             false => "this node",
         };
         let text = format!("no VM of {place} is managed, and no agent has changed one\n");
-        return Ok(show(format, &summary.results, || text));
+        let is_restored = restore_khugepaged(layout, format);
+        return Ok(show(format, &summary.results, || text).or_attention(!is_restored));
     }
 
     for (vm, kind, owner) in guests {
@@ -325,8 +327,12 @@ fn release_many(
             }
         }
     }
+    // A guest that is not released still relies on the setting. The releases on other nodes do not count yet.
+    let has_released_all =
+        args.selection.all && summary.unfinished.is_empty() && summary.failed.is_empty();
+    let needs_attention = has_released_all && !restore_khugepaged(layout, format);
     summary.await_other_nodes(layout);
-    let shown = show(format, &summary.results, || summary.text());
+    let shown = show(format, &summary.results, || summary.text()).or_attention(needs_attention);
     if !summary.lack_memory.is_empty() {
         print_stderr(capacity::advice(
             layout,
@@ -335,6 +341,21 @@ fn release_many(
         ));
     }
     Ok(summary.exit(shown))
+}
+
+/// Undoes the agent's settings of khugepaged on this node. Returns false, and says why, if they stay.
+fn restore_khugepaged(layout: &Layout, format: OutputFormat) -> bool {
+    let restored = khugepaged::restore(layout);
+    match &restored {
+        Ok(true) if format == OutputFormat::Text => {
+            print_wrapped("khugepaged has its default settings again.\n");
+        }
+        Ok(_) => {}
+        Err(why) => print_stderr(format_args!(
+            "khugepaged is not restored: {why}; the next reboot of the node restores it"
+        )),
+    }
+    restored.is_ok()
 }
 
 /// Whether `vm` needs no release any more. An earlier release can end while this command runs, and the agent then refuses another.

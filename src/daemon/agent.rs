@@ -11,6 +11,7 @@ use super::changes::Changes;
 use super::cluster::learn_from_cluster;
 use super::configuration::Configuration;
 use super::failover::{self, FailoverWatch};
+use super::huge_pages::HugePages;
 use super::inputs::Inputs;
 use super::learning::Learning;
 use super::records::Records;
@@ -77,6 +78,7 @@ pub(super) struct Agent {
     services: Services,
     weekly: WeeklySummary,
     failover: FailoverWatch,
+    huge_pages: HugePages,
 }
 
 impl Agent {
@@ -122,6 +124,7 @@ impl Agent {
             failover: FailoverWatch::resume(&process.layout, &process.node).await,
             services: Services::new(&process.layout),
             weekly: WeeklySummary::default(),
+            huge_pages: HugePages::default(),
             process,
             config,
             learning,
@@ -178,6 +181,8 @@ impl Agent {
             }
             self.changes.executor.keep_hard_limits(&snapshot, &plan);
             self.changes.executor.keep_oom_scores(&snapshot, &plan);
+            self.huge_pages
+                .follow(&self.process.layout, &snapshot, &plan);
             self.changes.begin_all(&mut plan, &self.inputs.observer);
             self.follow_reclaimed(&plan.reclaimed);
             if snapshot.cluster.quorate.get() == Some(true) && snapshot.cluster.pause.is_none() {
@@ -472,6 +477,8 @@ impl Agent {
             self.changes
                 .executor
                 .bring_online(&snapshot, &self.config.settings);
+            self.huge_pages
+                .follow(&self.process.layout, &snapshot, &plan);
             self.changes.begin_all(&mut plan, &self.inputs.observer);
             self.publish(&snapshot, &plan);
             self.records.state.write_due();
@@ -529,6 +536,11 @@ impl Agent {
             self.changes.reclaimed = self.decide().await.1.reclaimed;
             reduced = self.changes.return_what_fits(&self.inputs.observer);
             self.finish(super::STOP_WITHIN).await;
+        }
+        if self.changes.executor.has_grown_container() {
+            let (snapshot, plan) = self.decide().await;
+            let executor = &self.changes.executor;
+            executor.leave_oom_scores(&snapshot, &plan).await;
         }
         self.changes.executor.close_gaps().await;
         for (vm, size) in reduced {

@@ -12,6 +12,7 @@ mod configuration;
 mod events;
 mod failover;
 mod figures;
+mod huge_pages;
 mod inputs;
 mod interrupted;
 mod learning;

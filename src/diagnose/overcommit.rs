@@ -2,9 +2,10 @@
 //! shrinks too slowly.
 
 use vm_autoscale_decide::{ENOUGH_SWAP, safe_overcommit};
+use vm_autoscale_host::NodeMemory;
 use vm_autoscale_host::file::read_text;
+use vm_autoscale_host::khugepaged::{MAX_PTES_NONE, SHRINK_UNDERUSED};
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_host::{MAX_PTES_NONE, NodeMemory, SHRINK_UNDERUSED};
 use vm_autoscale_model::failover::FailoverAnswer;
 use vm_autoscale_model::{Finding, GuestKind, Method, Mib, Protection, Resource, Subject};
 use vm_autoscale_record::{State, VmState};
@@ -44,6 +45,7 @@ pub(super) fn beyond_safe_limit(state: &State) -> Option<Finding> {
 }
 
 /// The warning for a node that relies on ballooning: it is overcommitted, a failover needs ballooning, or a VM gives memory back.
+/// A node with the kernel's default gets none, because the agent replaces that.
 pub(super) fn refilled_huge_pages(layout: &Layout, state: &State) -> Option<Finding> {
     let figure = state
         .host
@@ -60,12 +62,13 @@ pub(super) fn refilled_huge_pages(layout: &Layout, state: &State) -> Option<Find
     if !relies_on_ballooning {
         return None;
     }
-    let mut files = format!("/sys/{MAX_PTES_NONE}");
-    if layout.sys().join(SHRINK_UNDERUSED).exists() {
-        files += &format!(" /sys/{SHRINK_UNDERUSED}");
+    let mut files = format!("/sys/{}", MAX_PTES_NONE.file);
+    if layout.sys().join(SHRINK_UNDERUSED.file).exists() {
+        files += &format!(" /sys/{}", SHRINK_UNDERUSED.file);
     }
     let text = format!(
-        "this node relies on ballooning, but khugepaged refills the huge pages from which a balloon has freed memory. Run \
+        "this node relies on ballooning, but khugepaged refills the huge pages from which a balloon has freed memory. The agent \
+         leaves max_ptes_none alone, because it was changed or cannot be written. Run \
          `printf 'w %s - - - - 0\\n' {files} > /etc/tmpfiles.d/khugepaged.conf` and then \
          `systemd-tmpfiles --create khugepaged.conf`. This also lasts after a reboot"
     );

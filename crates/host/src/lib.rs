@@ -8,6 +8,7 @@ mod counter_file;
 mod cpu;
 pub mod file;
 mod job;
+pub mod khugepaged;
 mod memory;
 pub mod nodes;
 mod open_reads;
@@ -23,7 +24,7 @@ pub use counter_file::CounterFile;
 pub use cpu::{CpuTimes, in_fast_cpus, numbers};
 pub use file::ReadError;
 pub use job::Job;
-pub use memory::{MAX_PTES_NONE, NodeMemory, SHRINK_UNDERUSED};
+pub use memory::NodeMemory;
 pub use open_reads::{hanging_read, watch_reads};
 pub use pressure::time_stalled;
 pub use replace::{

@@ -5,12 +5,6 @@ use std::path::Path;
 use super::file::{ReadError, read_text};
 use vm_autoscale_model::Mib;
 
-/// The file under /sys with the number of missing pages that khugepaged may add to make a huge page.
-pub const MAX_PTES_NONE: &str = "kernel/mm/transparent_hugepage/khugepaged/max_ptes_none";
-/// The file under /sys that lets the kernel split each huge page with more zero-filled pages than [`MAX_PTES_NONE`]
-/// (mm/huge_memory.c: thp_underused). With a limit of 0, one such page is enough. Older kernels lack the file.
-pub const SHRINK_UNDERUSED: &str = "kernel/mm/transparent_hugepage/shrink_underused";
-
 /// The node's memory at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeMemory {
@@ -96,15 +90,6 @@ impl NodeMemory {
     /// would hide most of what a balloon frees, and the agent would reclaim three times as much from the guests.
     pub fn free(self) -> Mib {
         self.available + self.arc_reclaimable + self.discarded.saturating_sub(self.swapped)
-    }
-
-    /// Whether khugepaged makes partly discarded huge pages whole again, which takes back what a balloon has freed (mm/khugepaged.c:
-    /// max_ptes_none). A kernel without transparent huge pages has neither file.
-    pub fn refills_huge_pages(sys: &Path) -> bool {
-        let read = |name: &str| read_text(&sys.join(name)).ok();
-        read(MAX_PTES_NONE).is_some_and(|most| most.trim() != "0")
-            && read("kernel/mm/transparent_hugepage/enabled")
-                .is_some_and(|modes| !modes.contains("[never]"))
     }
 }
 

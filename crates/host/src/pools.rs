@@ -41,6 +41,8 @@ pools! {
         GUEST_AGENTS: 4, 2;
         /// Writes the OOM scores of guests. One thread keeps their order.
         OOM_SCORES: 1, 2;
+        /// Sets and restores khugepaged. One thread keeps the order.
+        KHUGEPAGED: 1, 5;
         /// Reads the control group of a container.
         CGROUP_READS: 16, 10;
         /// Lowers a limit of a container. The kernel reclaims the memory above the limit before the write returns.

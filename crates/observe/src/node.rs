@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_host::{CpuTimes, NodeMemory, in_fast_cpus};
+use vm_autoscale_host::{CpuTimes, NodeMemory, in_fast_cpus, khugepaged};
 use vm_autoscale_model::{Cores, HostView, MemoryDemand, Mib, Moment, Reading, Source, Unselected};
 
 use super::recent::RecentCounters;
@@ -74,7 +74,7 @@ impl Node {
             }
             Err(e) => (Mib::ZERO, Reading::unknown(e.to_string())),
         };
-        demand.refills_huge_pages = NodeMemory::refills_huge_pages(&layout.sys());
+        demand.refills_huge_pages = khugepaged::keeps_refilling(layout);
         demand.is_strained = self.strain.read(&layout.proc(), at);
         HostView {
             cpus,

@@ -30,7 +30,6 @@ fn windows(gib: u64) -> Vm {
 fn node(gib: u64, vms: impl IntoIterator<Item = Vm>) -> (Node, Daemon) {
     let shape = |scenario: &mut Scenario| {
         (scenario.node.memory_mib, scenario.node.cpus) = (gib * GIB, 64);
-        scenario.node.max_ptes_none = 0;
         scenario.node.update_ms = 200;
         scenario.node.cluster = Some("lab".to_owned());
         for name in ["pve2", "pve3"] {

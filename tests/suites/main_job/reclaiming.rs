@@ -18,7 +18,6 @@ fn ordinary(id: u32) -> Vm {
 fn node(vms: impl IntoIterator<Item = Vm>) -> Node {
     let shape = |scenario: &mut Scenario| {
         (scenario.node.memory_mib, scenario.node.base_memory_mib) = (10 * 1024, 2048);
-        scenario.node.max_ptes_none = 0;
         scenario.node.cluster = Some("lab".to_owned());
         (scenario.others).insert("pve2".to_owned(), OtherSpec::default());
     };

@@ -7,7 +7,7 @@ use crate::support::scenario::MonitorState;
 #[test]
 fn doctor_finds_a_prepared_vm_well_and_says_what_each_method_does() {
     let vm = Vm::new(101).name("web").cores(8).memory(4096).balloon(2048);
-    let node = Node::shaped(|scenario| scenario.node.max_ptes_none = 0, [vm]);
+    let node = Node::with([vm]);
     node.write_config("profiles:\n  default:\n    memory: {max: 8GiB}\n");
     let silent = node.agent(["doctor"]);
     assert_eq!(silent.code, Some(3), "{silent:?}");
@@ -194,6 +194,8 @@ fn doctor_names_the_settings_of_zfs_and_khugepaged_only_on_a_node_that_needs_the
     };
     let shape = |scenario: &mut crate::support::scenario::Scenario| {
         scenario.node.memory_mib = 18 * 1024;
+        // The agent leaves the admin's value alone.
+        scenario.node.max_ptes_none = 510;
         scenario.node.arc = Some(crate::support::scenario::Arc {
             size_mib: 2048,
             min_mib: 512,
@@ -221,7 +223,7 @@ fn doctor_names_the_settings_of_zfs_and_khugepaged_only_on_a_node_that_needs_the
 }
 
 #[test]
-fn doctor_names_khugepaged_for_a_vm_that_can_grow_or_shrinks_always() {
+fn doctor_names_a_changed_khugepaged_for_a_vm_that_can_grow_or_shrinks_always() {
     let plain = Vm::new(101).without_hotplug().without("balloon");
     let prepared = plain.clone().memory(8192).balloon(4096).set("shares", 0);
     for (vm, memory, is_named) in [
@@ -229,7 +231,7 @@ fn doctor_names_khugepaged_for_a_vm_that_can_grow_or_shrinks_always() {
         (plain.clone(), "{shrink: always}", true),
         (plain, "{}", false),
     ] {
-        let node = Node::with([vm]);
+        let node = Node::shaped(|scenario| scenario.node.max_ptes_none = 510, [vm]);
         node.write_config(&format!("profiles: {{default: {{memory: {memory}}}}}\n"));
         let daemon = node.daemon();
         daemon.eventually("the VM has its ranges, and the node a limit", |state| {

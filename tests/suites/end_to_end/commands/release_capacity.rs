@@ -18,7 +18,6 @@ fn overcommitted() -> (Node, Daemon) {
     let node = Node::shaped(
         |it| {
             it.node.memory_mib = 15 * 1024;
-            it.node.max_ptes_none = 0;
         },
         VMS.map(vm),
     );

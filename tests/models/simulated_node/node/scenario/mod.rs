@@ -47,7 +47,7 @@ pub struct NodeSpec {
     /// Whether the kernel ends the largest QEMU when memory and swap are used up. If not, the VMs can occupy more memory
     /// than the node has.
     pub oom_killer: bool,
-    /// The setting of khugepaged. With any but 0, it takes back what balloons have freed.
+    /// The setting of khugepaged at the start. With any but 0, it takes back what balloons have freed.
     pub max_ptes_none: u32,
     /// The CPU usage without guests, in cores.
     pub base_cpu: f64,

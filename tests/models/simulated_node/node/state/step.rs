@@ -127,10 +127,13 @@ impl Node {
     fn follow_huge_pages(&mut self, dt: f64) {
         let spec = &self.scenario.node;
         let mut free = self.host.memory.free(spec);
-        let mut refills = if spec.max_ptes_none > 0 {
-            REFILLS * dt
-        } else {
+        // The agent can have written the file.
+        let setting = "sys/kernel/mm/transparent_hugepage/khugepaged/max_ptes_none";
+        let most = std::fs::read_to_string(self.layout.path(setting)).unwrap_or_default();
+        let mut refills = if most.trim() == "0" {
             0.0
+        } else {
+            REFILLS * dt
         };
         self.host.discarded = 0.0;
         for vm in self.vms.values_mut().filter(|vm| !vm.machine.hugepages) {
