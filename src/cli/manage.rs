@@ -34,13 +34,13 @@ pub(super) struct Args {
     /// The profile of the guests; without this option, `default`
     #[arg(long, value_name = "PROFILE")]
     profile: Option<String>,
-    /// Let idle guests shrink to this: 2, or 50% of the configured size
+    /// Keep at least this: 2, or 50% of the configured size. With a maximum too, idle guests shrink to it
     #[arg(long, value_name = "CORES", value_parser = size::<Bound<Cores>>, conflicts_with = "cpu")]
     min_cpu: Option<Bound<Cores>>,
     /// Let busy guests grow to this: 8, or 200% of the configured size
     #[arg(long, value_name = "CORES", value_parser = size::<Bound<Cores>>, conflicts_with = "cpu")]
     max_cpu: Option<Bound<Cores>>,
-    /// Let idle guests shrink to this: 2GiB, or 50% of the configured size
+    /// Keep at least this: 2GiB, or 50% of the configured size. With a maximum too, idle guests shrink to it
     #[arg(long, value_name = "SIZE", value_parser = size::<WrittenLimit<Mib>>, conflicts_with = "memory")]
     min_memory: Option<WrittenLimit<Mib>>,
     /// Let busy guests grow to this: 16GiB, or 150% of the configured size
@@ -151,6 +151,9 @@ fn opt_in(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<Managed
     // An agent that was not restarted since an upgrade refuses the field.
     if let Some(method) = args.cpu_method {
         fields["cpu_method"] = json!(method);
+    }
+    if !args.selection.names(guest) {
+        fields["in_group"] = json!(true);
     }
     agent::send_command(layout, Method::POST, &path, fields)
 }

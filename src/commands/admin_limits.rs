@@ -6,7 +6,7 @@ use super::Users;
 use vm_autoscale_api::{ApiProblem, CallerRights, ProblemCode};
 use vm_autoscale_config::{CORES, MEMORY, Scalar};
 use vm_autoscale_host::{clock, pools};
-use vm_autoscale_model::{AdminLimits, Bound, RequestedLimits, VmId};
+use vm_autoscale_model::{AdminLimits, Bound, Chosen, RequestedLimits, VmId};
 
 /// Checks `limits` as the configuration would. They replace it, so they need the same right.
 pub(super) fn check(limits: &AdminLimits, rights: &CallerRights) -> Result<(), ApiProblem> {
@@ -71,4 +71,20 @@ pub(super) async fn store(
         code,
         format!("the guest is managed, but its limits are not stored ({why}); repeat the command"),
     ))
+}
+
+/// Stores how `vm` is `chosen`; `None` if its selection shows that.
+pub(super) async fn store_choice(
+    users: Users,
+    vm: VmId,
+    chosen: Option<Chosen>,
+) -> Result<(), ApiProblem> {
+    let stored = pools::USER_SETTINGS.run(move || {
+        users.change(vm, clock::now(), |settings| {
+            settings.limits.chosen = chosen;
+            Ok(())
+        })
+    });
+    let stored = stored.await;
+    stored.map_err(|why| ApiProblem::new(ProblemCode::Unavailable, why.to_string()))?
 }

@@ -2,12 +2,15 @@
 //! `select.vms` needs no tag: it only loses its mark.
 
 use super::release::requests::note_managed;
-use super::{Context, Daemon, PrepareOrder, admin_limits, prepare, queue, records, tag_rights};
+use super::{
+    Context, Daemon, PrepareOrder, Users, admin_limits, prepare, queue, records, tag_rights,
+};
 use vm_autoscale_api::{ApiProblem, CallerRights, CommandResult, Managed, ProblemCode, Request};
 use vm_autoscale_cluster::released_path;
 use vm_autoscale_cluster::restore::SetCommand;
+use vm_autoscale_host::clock;
 use vm_autoscale_model::{
-    AdminLimits, Candidate, Exclusion, OutcomeCause, Selection, Settings, VmId,
+    AdminLimits, Candidate, Chosen, Exclusion, OutcomeCause, Selection, Settings, VmId,
 };
 use vm_autoscale_plans::without_opt_in;
 use vm_autoscale_pve::Datacenter;
@@ -18,6 +21,8 @@ pub(super) struct ManageOrder {
     pub(super) vm: VmId,
     pub(super) profile: Option<String>,
     pub(super) limits: AdminLimits,
+    /// See [`Chosen::InGroup`].
+    pub(super) in_group: bool,
     /// Whether to set the options that the VM needs to reach its maximums.
     pub(super) prepare: bool,
     pub(super) dry_run: bool,
@@ -37,7 +42,7 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: ManageOrde
             .state()
             .is_some_and(|state| state.leaves_vcpus_offline(vm));
     let work = async move {
-        let mut managed = manage(&context, &rights, &order).await?;
+        let mut managed = manage(&context, &rights, &users, &order).await?;
         if !dry_run {
             // A user who may not cancel a release must not do it by repeating an opt-in.
             if managed.command.is_some() || rights == CallerRights::Admin {
@@ -141,6 +146,7 @@ fn is_shown(daemon: &dyn Daemon, answer: &CommandResult) -> bool {
 async fn manage(
     context: &Context,
     rights: &CallerRights,
+    users: &Users,
     order: &ManageOrder,
 ) -> Result<Managed, ApiProblem> {
     let (vm, profile) = (order.vm, order.profile.as_deref());
@@ -168,11 +174,29 @@ async fn manage(
         earlier_limits: None,
     };
 
+    // The choice is stored first, because the agent acts on a guest as soon as it is selected.
+    let store_choice = async |by_selection: Chosen, is_new: bool| {
+        let is_admin = *rights == CallerRights::Admin;
+        if order.dry_run || !is_new && (order.in_group || !is_admin) {
+            return Ok(());
+        }
+        let chosen = match (order.in_group, by_selection) {
+            (true, Chosen::ByTag) => Some(Chosen::InGroup),
+            (false, Chosen::InGroup) => Some(Chosen::ByName),
+            _ => None,
+        };
+        if !is_new && users.settings_of(vm, clock::now()).limits.chosen == chosen {
+            return Ok(());
+        }
+        admin_limits::store_choice(users.clone(), vm, chosen).await
+    };
+
     let datacenter = &tag_rights::read_datacenter(layout, vm).await?;
     let now = datacenter.candidate(vm, &config);
     if let Selection::Managed(own) = settings.selection(&now)
         && profile.is_none_or(|profile| profile == own.profile)
     {
+        store_choice(own.chosen, false).await?;
         return Ok(managed(own.profile.clone(), None));
     }
 
@@ -187,6 +211,7 @@ async fn manage(
         && let Selection::Managed(own) = settings.selection(&unmarked)
         && profile.is_none_or(|profile| profile == own.profile)
     {
+        store_choice(own.chosen, true).await?;
         if !order.dry_run {
             let removed = executor.mark_released(vm, false).await;
             removed.map_err(failed)?;
@@ -203,6 +228,7 @@ async fn manage(
 
     // Before writing the new tags, check that they would select the VM with the requested profile.
     let lower: Vec<String> = tags.iter().map(|tag| tag.to_ascii_lowercase()).collect();
+    let before = now.clone();
     let mut then = Candidate {
         tags: &lower,
         ..now
@@ -224,6 +250,9 @@ async fn manage(
     if order.dry_run {
         return Ok(managed(profile, Some(command)));
     }
+    // A guest that has opted in already only gets another profile.
+    let has_own_tag = settings.tagged_profile(&before).is_some();
+    store_choice(Chosen::ByTag, !has_own_tag).await?;
     let set = executor
         .set_configured_options(vm, &config, &step.qm_options())
         .await;

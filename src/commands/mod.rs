@@ -64,6 +64,7 @@ fn start(daemon: &mut dyn Daemon, request: Request) {
             vmid,
             profile,
             limits,
+            in_group,
             prepare,
             dry_run,
         } => {
@@ -71,6 +72,7 @@ fn start(daemon: &mut dyn Daemon, request: Request) {
                 vm: vmid,
                 profile,
                 limits,
+                in_group,
                 prepare,
                 dry_run,
                 is_root: request.by == Actor::Root,

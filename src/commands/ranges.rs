@@ -395,7 +395,7 @@ fn warn_of_overrides(
         .filter(|(vm, _)| guests.is_here(**vm))
     {
         let overridden = |settings: &Settings| match settings.selection(&guests.candidate(*vm)?) {
-            Selection::Managed(own) => Some(limits.admin.overridden(own)),
+            Selection::Managed(own) => Some(limits.admin.overridden(&own)),
             _ => None,
         };
         let Some(values) = overridden(settings).filter(|values| !values.is_empty()) else {

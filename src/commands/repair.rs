@@ -50,7 +50,7 @@ pub(crate) fn repair(daemon: &mut dyn Daemon, vm: VmId) {
 /// Makes `update` in the file of `vm`, unless a command is working on the guest or the last attempt has just failed.
 pub(crate) fn update_file(daemon: &mut dyn Daemon, vm: VmId, update: FileUpdate) {
     // Auto-ballooning must end while the balloon still moves.
-    let waits = update != FileUpdate::StopAutoBallooning && daemon.activity().is_changing(vm);
+    let waits = !update.ends_auto_ballooning() && daemon.activity().is_changing(vm);
     let is_busy = daemon.activity().is_reserved(vm) || waits;
     let failed = &mut daemon.queue().repairs.unrecorded;
     failed.retain(|_, at| at.elapsed() < REPAIR_AGAIN);

@@ -374,7 +374,9 @@ impl FailoverWatch {
             configured_size: None,
             peak: Some(peak),
             recommended: None,
-            least: own.and_then(|own| decide::least_size(own, &config.configured_options(), peak)),
+            least: own
+                .as_ref()
+                .and_then(|own| decide::least_size(own, &config.configured_options(), peak)),
         })
     }
 }

@@ -1,5 +1,6 @@
 //! The checks of one guest: its settings, its methods, and its pending options.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use serde::{Serialize, Serializer};
@@ -164,7 +165,7 @@ pub(super) async fn examine(
     let own = settings.after_opt_in(&candidate);
     let own = own.unwrap_or_else(|why| {
         findings.faults.push(of_guest(why));
-        &fallback
+        Cow::Borrowed(&fallback)
     });
     // The agent reports shared data that cannot be read.
     let files = Mounted::new(layout.clone());
@@ -177,11 +178,11 @@ pub(super) async fn examine(
     });
     let limited = guest
         .as_ref()
-        .and_then(|guest| guest.with_limits(&files, own).ok());
+        .and_then(|guest| guest.with_limits(&files, &own).ok());
     let scaling = Scaling {
         settings: limited
             .as_ref()
-            .unwrap_or(own)
+            .unwrap_or(&own)
             .for_guest(&base)
             .into_owned(),
         configured,

@@ -50,7 +50,7 @@ pub(crate) async fn exceeded_maximums<N>(
         let Selection::Managed(own) = loaded.settings.selection(&candidate) else {
             return None;
         };
-        let maximums = maximums(vm, own, &loaded.provenance, now);
+        let maximums = maximums(vm, &own, &loaded.provenance, now);
         let name = config.name.clone();
         (!maximums.is_empty()).then_some(VmWithMaximum { vm, name, maximums })
     });

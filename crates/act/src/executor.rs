@@ -310,7 +310,7 @@ impl Executor {
         change: &Change,
         reports: &mpsc::UnboundedSender<ExecutorUpdate>,
     ) -> Result<VmConfig, OutcomeCause> {
-        let authorization = self.authorize(change.vm, change.begins_pause()).await?;
+        let authorization = self.authorize(change.vm, change.ignores_pause()).await?;
         if let Some(baseline) = authorization.new_baseline {
             let _ = reports.send(ExecutorUpdate::BaselineStored {
                 vm: change.vm,

@@ -317,6 +317,7 @@ mod tests {
                 vmid,
                 profile: None,
                 limits: Default::default(),
+                in_group: false,
                 prepare,
                 dry_run: false,
             };

@@ -186,7 +186,32 @@ impl OwnedConfig {
                     && preparation.own_pending().contains(&option.name())
         };
         let options = shares.into_iter().chain([SizeOption::Balloon]);
-        self.restore(files, options.filter(may_replace), now)
+        self.write_options(files, &self.configured, options.filter(may_replace), now)
+    }
+
+    /// Deletes `balloon`, which ends auto-ballooning, and with it the agent's `shares: 0`. Unlike `qm set`, this leaves the running guest
+    /// its size. The caller has held the VM's lock since [`Self::read`].
+    ///
+    /// # Errors
+    /// [`Denied`]: the file is unchanged.
+    pub fn delete_minimum(&self, files: &impl SharedFiles, now: Moment) -> Result<(), Denied> {
+        // The balloon of a ceiling looks like a minimum from the moment in which a tool deletes `shares` until the repair.
+        if !self.configured.auto_ballooning().can_lower()
+            || self.config.is_pending(SizeOption::Balloon.name())
+            || self.known_preparation(files).has_memory_ceiling()
+        {
+            return Err(Denied::State(OutcomeCause::Edited));
+        }
+        let without = ConfiguredOptions {
+            balloon: None,
+            ..self.configured
+        };
+        self.write_options(
+            files,
+            &without,
+            [SizeOption::Shares, SizeOption::Balloon],
+            now,
+        )
     }
 
     /// Writes the configured `vcpus` of a stopped VM in place of the agent's. The caller has held the VM's lock since [`Self::read`].
@@ -197,19 +222,22 @@ impl OwnedConfig {
         if self.configured.vcpus > Some(self.config.next().max_vcpus()) {
             return Err(Denied::State(OutcomeCause::Edited));
         }
-        self.restore(files, self.set_by_agent(SizeOption::Vcpus.name()), now)
+        let vcpus = self.set_by_agent(SizeOption::Vcpus.name());
+        self.write_options(files, &self.configured, vcpus, now)
     }
 
-    fn restore(
+    /// Writes those of the `values` that are among `which` and that the file lacks.
+    fn write_options(
         &self,
         files: &impl SharedFiles,
+        values: &ConfiguredOptions,
         which: impl IntoIterator<Item = SizeOption>,
         now: Moment,
     ) -> Result<(), Denied> {
         let (mut lines, mut options) = (self.lines.clone(), Vec::new());
         for option in which {
-            let (name, value) = (option.name(), option.text(self.configured.get(option)));
-            if self.agents_options().contains(&option) {
+            let (name, value) = (option.name(), option.text(values.get(option)));
+            if self.config.configured_options().get(option) != values.get(option) {
                 lines.set_now(name, value.as_deref());
                 options.push(value.map_or(("delete", name.to_owned()), |value| (name, value)));
             }

@@ -84,7 +84,9 @@ pub(crate) fn overwrite_pending(
 }
 
 fn may_be_prepared(options: &ConfiguredOptions) -> bool {
-    options.kind == GuestKind::Qemu && (options.shares == Some(0) || options.cpulimit.is_some())
+    let has_holder =
+        options.shares == Some(0) || options.cpulimit.is_some() || options.vcpus.is_some();
+    options.kind == GuestKind::Qemu && has_holder
 }
 
 /// What `prepare` has replaced in the VMs of this node, as last read.

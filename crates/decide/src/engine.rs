@@ -1,5 +1,7 @@
 //! Turns a snapshot into a plan: [`guest`] makes a proposal for each guest and resource, and [`crate::node`] grants them.
 
+use std::collections::BTreeMap;
+
 use vm_autoscale_model::{Mib, Moment, Plan, Reason, Reclaimed, Resource, Settings, Snapshot};
 
 use crate::guest::learn::hold_methods_moved_by_hand;
@@ -10,7 +12,7 @@ use crate::node::gaps::gaps;
 use crate::node::growth::short_ranges;
 use crate::node::live_sizes::live_sizes;
 use crate::node::memory::NodeMemory;
-use crate::node::{cpu_capacity, memory_rule};
+use crate::node::{cpu_capacity, memory_rule, vcpus_for_memory};
 use crate::{gates, guest};
 
 /// Decides what to change at `now`.
@@ -30,10 +32,6 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
 
     let (mut of_cpu, mut of_memory): (Vec<_>, Vec<_>) =
         (proposals.iter_mut()).partition(|p| p.verdict.resource == Resource::Cpu);
-    cpu_capacity::apply(&mut of_cpu, snapshot, &settings.host);
-    for proposal in &mut of_cpu {
-        proposal.test_before_unplugging();
-    }
     match &mut memory {
         Ok(memory) => memory_rule::apply(&mut of_memory, memory),
         Err(why) => proposal::refuse_all(&mut of_memory, &Reason::Unmeasured { why: why.clone() }),
@@ -41,8 +39,16 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
     let gaps = gaps(&of_memory, memory.as_mut().ok(), snapshot);
     let known = memory.as_ref().ok();
     let capacity = known.map(|memory| memory_capacity(&of_memory, memory, snapshot));
-    let short_ranges = known.map(|memory| short_ranges(&of_memory, memory, snapshot));
+    let short_ranges = known.map_or_else(BTreeMap::new, |memory| {
+        short_ranges(&of_memory, memory, snapshot)
+    });
     let full = known.and_then(|memory| full_node(&of_memory, memory, snapshot, &settings.host));
+
+    vcpus_for_memory::apply(&mut of_cpu, &of_memory, &short_ranges, snapshot);
+    cpu_capacity::apply(&mut of_cpu, snapshot, &settings.host);
+    for proposal in &mut of_cpu {
+        proposal.test_before_unplugging();
+    }
 
     for proposal in &mut proposals {
         proposal.verdict.target = (proposal.target.as_ref()).map(|(method, to)| method.amount(*to));
@@ -67,7 +73,7 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
         by_hand,
         memory_committed: known.map_or(Mib::ZERO, |memory| memory.untouched.to_mib()),
         capacity,
-        account: memory.and_then(|memory| memory.into_account(short_ranges.unwrap_or_default())),
+        account: memory.and_then(|memory| memory.into_account(short_ranges)),
         full,
         questions: (proposals.iter_mut())
             .filter_map(|p| p.question.take())

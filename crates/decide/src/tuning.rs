@@ -39,6 +39,14 @@ pub(crate) const UNUSED_AFTER: Duration = Duration::from_secs(120);
 /// If the guest asks for it again within this time, it keeps the lead for as long after each rise.
 pub(crate) const RECURS_WITHIN: Duration = Duration::from_secs(15 * 60);
 
+/// A guest rises if its need has grown by [`SMALL_STEP`] within this time, and for as long afterwards.
+pub(crate) const RISE_LASTS: Duration = Duration::from_secs(6);
+/// Growth that a guest has not used for this long goes back to a neighbour that lacks its configured size. The steps of a job can be
+/// a few seconds apart, and the unplug and the return take as long again.
+pub(crate) const GROWTH_UNUSED: Duration = Duration::from_secs(10);
+/// The time for which a refused scale-up counts as waiting. A guest that still waits is refused again at each tick.
+pub(crate) const STILL_WAITS: Duration = Duration::from_secs(3);
+
 // OOM kills.
 
 /// If the usage was above this fraction of the allocation, and drops by [`DROP_OF_KILL`] of it between two ticks, the kernel has killed

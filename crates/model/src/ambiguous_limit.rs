@@ -150,6 +150,7 @@ mod tests {
         shares: None,
         virtio_mem: Mib::ZERO,
         before_prepare: crate::BeforePrepare {
+            has_added_cores: false,
             memory: None,
             vcpus: None,
             has_set_shares: false,

@@ -14,6 +14,8 @@ pub enum GrowthLimit {
     Maximum(Amount),
     /// The ceiling in QEMU.
     Ceiling(Amount),
+    /// The memory that the guest can count on, which limits its vCPUs.
+    Memory(Amount),
     /// The free capacity of the node.
     Node,
     /// The limit as an earlier version stored it.
@@ -41,6 +43,8 @@ pub enum ReclaimCause {
     AutoBallooning,
     /// `host.cpu_overcommit` has refused vCPUs to another VM.
     CpuOvercommit,
+    /// The agent is paused, and the node needs memory that a guest has above its configured size.
+    Pause,
 }
 
 /// The way in which a policy program fails to answer.

@@ -120,6 +120,9 @@ pub enum Command {
         /// The limits for the guest.
         #[serde(default, skip_serializing_if = "crate::AdminLimits::is_empty")]
         limits: crate::AdminLimits,
+        /// The guest was selected together with others, so it keeps its configured size unless it has a maximum.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        in_group: bool,
         /// Also prepare the VM for these limits.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         prepare: bool,

@@ -1,5 +1,6 @@
 //! The guests that neither the agent nor a command changes.
 
+use std::borrow::Cow;
 use std::fmt;
 
 use crate::{
@@ -120,13 +121,13 @@ impl Settings {
             Selection::No => return None,
             Selection::Managed(own) => own,
             // A tenant's tag can select a profile that conflicts with the guest's section.
-            Selection::Unusable(_) => self.settings_of(vm.id, None).ok()?,
+            Selection::Unusable(_) => Cow::Borrowed(self.settings_of(vm.id, None).ok()?),
         };
         if own.is_billed(&self.ledger) {
             return Some(IgnoredTag::Billed);
         }
         let size = vm.member.size.as_ref()?;
-        size.exceeds_a_maximum(own)
+        size.exceeds_a_maximum(&own)
             .then_some(IgnoredTag::MaximumBelowSize)
     }
 }

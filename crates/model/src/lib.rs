@@ -106,7 +106,7 @@ pub use learned_state::LearnedState;
 pub use ledger::{
     Budget, BudgetUse, Consumption, Hours, LedgerSettings, Period, PeriodConsumption, Price, Prices,
 };
-pub use limits::Limits;
+pub use limits::{Limits, vcpus_for_memory};
 pub use memory_account::MemoryAccount;
 pub use memory_demand::{
     AutoBallooned, LastBoot, MakeRoomRequest, MemoryDemand, NextStart, RunPhase,
@@ -138,7 +138,7 @@ pub use release_warning::{ReleaseWarning, Released};
 pub use resizing::{GuestReach, LeftOut, Reach, SizesSet};
 pub use scaling_range::{Gap, ScalingRange};
 pub use schedule::{CurrentSettings, Days, Overrides, TimeOfDay, Window, Zone};
-pub use select::{Candidate, Membership, Select, Selector, TrustTags, VmPattern};
+pub use select::{Candidate, Chosen, Membership, Select, Selector, TrustTags, VmPattern};
 pub use settings::{
     Budgets, Caps, Cooldown, CpuMethod, CpuSettings, Damping, FailoverFit, GuestAgentUse,
     HostLimits, MOST_CHANGES, MemoryMethod, MemoryOvercommit, MemorySettings, MetricsSettings,

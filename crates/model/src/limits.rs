@@ -2,7 +2,10 @@
 
 use serde::Serialize;
 
-use super::{Amount, ConfiguredOptions, Cores, GuestKind, Mib, Resource, VmSettings, Window};
+use super::{
+    Amount, Chosen, ConfiguredOptions, Cores, CpuMethod, GuestKind, Mib, Resource, VmSettings,
+    Window,
+};
 
 /// The least memory of a guest without a configured minimum. A container has no kernel of its own.
 const fn least_memory(kind: GuestKind) -> Mib {
@@ -13,6 +16,8 @@ const fn least_memory(kind: GuestKind) -> Mib {
 }
 /// The least CPU of a guest without a configured minimum.
 const LEAST_CPU: Cores = Cores::whole(1);
+/// The methods move memory in steps, so they can end this far below a maximum.
+const MEMORY_STEP: Mib = Mib(128);
 /// A number of CPUs that no node exceeds.
 const ALL_CPUS: Cores = Cores::whole(8192);
 
@@ -32,22 +37,16 @@ pub struct Limits {
 impl Limits {
     /// The limits from `settings` for a guest with the options `configured`.
     ///
-    /// The default maximum is the guest's own configuration, with its virtio-mem device.
+    /// The default maximum is all that the guest's options allow: its cores, its `memory` and its virtio-mem device. A guest that was
+    /// only [chosen in a group](Chosen::InGroup) keeps its configured size instead, unless it is prepared for more.
     /// The default minimum is one core, and a quarter of the
     /// memory, but at least 1 GiB (256 MiB for a container, all memory of a smaller guest) and at least the admin's `balloon`.
     /// The options that `prepare` has set raise no minimum.
     pub fn new(settings: &VmSettings, configured: &ConfiguredOptions) -> Self {
         let settings = &*settings.for_guest(configured);
-        let cores = match (configured.kind, configured.cores) {
-            (GuestKind::Qemu, _) => Cores::whole(configured.max_vcpus),
-            (GuestKind::Lxc, Some(cores)) => Cores::whole(cores),
-            (GuestKind::Lxc, None) => configured.cpulimit.unwrap_or(ALL_CPUS),
-        };
-        let cpu_max = settings.cpu.max.unwrap_or(cores);
-        let memory_max = settings
-            .memory
-            .max
-            .unwrap_or(configured.memory + configured.virtio_mem);
+        let cpu_max = (settings.cpu.max).unwrap_or_else(|| default_cpu_max(settings, configured));
+        let memory_max =
+            (settings.memory.max).unwrap_or_else(|| default_memory_max(settings, configured));
         let base = base_of_minimum(configured, settings);
         // A guest that is configured below the quarter keeps its size.
         let least = Mib(base.memory.0 / 4)
@@ -106,6 +105,19 @@ impl Limits {
 }
 
 impl VmSettings {
+    /// Whether a minimum or a maximum is set for the memory. Only such a VM gives memory for the growth of another.
+    pub fn has_memory_range(&self, configured: &ConfiguredOptions) -> bool {
+        self.minimum(Resource::Memory, configured).is_some()
+            || self.maximum(Resource::Memory, configured).is_some()
+    }
+
+    /// The memory up to which a guest may grow, if that also limits its vCPUs: see [`vcpus_for_memory`].
+    pub fn memory_that_vcpus_follow(&self, configured: &ConfiguredOptions) -> Option<Mib> {
+        self.maximum(Resource::Cpu, configured)?;
+        let max = Mib::from_f64(self.maximum(Resource::Memory, configured)?.value());
+        (max > configured.most_memory()).then_some(max)
+    }
+
     /// The highest maximum of `resource` that is set for a guest with the options `configured`, also in a window of the
     /// schedule. A built-in maximum does not count.
     pub fn maximum(&self, resource: Resource, configured: &ConfiguredOptions) -> Option<Amount> {
@@ -139,6 +151,50 @@ impl VmSettings {
                 .map(Amount::Memory),
         }
     }
+}
+
+/// The most vCPUs for a guest that can count on this much of its memory's `max`. Programs start a worker for each CPU, so more CPUs
+/// without more memory end in an OOM kill. `None` for a container that has all CPUs of its node.
+pub fn vcpus_for_memory(configured: &ConfiguredOptions, counts_on: Mib, max: Mib) -> Option<Cores> {
+    let plain = configured.unprepared();
+    let times = |memory: Mib| {
+        let factor = (memory.as_f64() / plain.most_memory().as_f64()).max(1.0);
+        Some(plain.cpu_size()?.as_f64() * factor)
+    };
+    // A percentage of the cores is rounded up too, so equal percentages give equal results.
+    let vcpus = if counts_on + MEMORY_STEP >= max {
+        times(max)?.ceil()
+    } else {
+        times(counts_on)?.floor()
+    };
+    Some(Cores::from_f64(vcpus))
+}
+
+fn default_cpu_max(settings: &VmSettings, configured: &ConfiguredOptions) -> Cores {
+    let all = match (configured.kind, configured.cores) {
+        (GuestKind::Qemu, _) => Cores::whole(configured.max_vcpus),
+        (GuestKind::Lxc, Some(cores)) => Cores::whole(cores),
+        (GuestKind::Lxc, None) => configured.cpulimit.unwrap_or(ALL_CPUS),
+    };
+    if settings.chosen != Chosen::InGroup || configured.before_prepare.has_added_cores {
+        return all;
+    }
+    let moves_limit = matches!(settings.cpu.method, CpuMethod::Auto | CpuMethod::Cpulimit);
+    let limit = configured.cpulimit.filter(|_| moves_limit);
+    let size = configured
+        .cpu_size()
+        .unwrap_or(all)
+        .min(limit.unwrap_or(all));
+    size.max(settings.cpu.min.unwrap_or(size)).min(all)
+}
+
+fn default_memory_max(settings: &VmSettings, configured: &ConfiguredOptions) -> Mib {
+    let all = configured.memory + configured.virtio_mem;
+    if settings.chosen != Chosen::InGroup || configured.before_prepare.memory.is_some() {
+        return all;
+    }
+    let size = configured.most_memory() + configured.virtio_mem;
+    size.max(settings.memory.min.unwrap_or(size)).min(all)
 }
 
 /// The options from which the built-in minimum of the memory follows. A maximum in percent takes a fixed balloon as the VM's

@@ -29,8 +29,8 @@ pub struct MemoryAccount {
     pub stopped: BTreeMap<VmId, Mib>,
     /// The guests whose maximum the node cannot back, each with the memory that it could get above its configured size.
     pub short_ranges: BTreeMap<VmId, Mib>,
-    /// Whether VMs run that have not opted in.
-    pub has_unmanaged_vms: bool,
+    /// Whether VMs run that give no memory for growth, because they are not managed or have no limit for their memory.
+    pub has_vms_without_range: bool,
     /// The last boots of the VMs that have a ceiling, and of the others as far as they are known.
     pub boots: BTreeMap<VmId, LastBoot>,
     /// The running VMs that do not use the memory of their virtio-mem device.

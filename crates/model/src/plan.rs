@@ -168,9 +168,16 @@ pub struct Change {
 }
 
 impl Change {
-    /// Whether the change is made although the agent is paused, because it takes back unused growth at the beginning of the pause.
-    pub fn begins_pause(&self) -> bool {
-        self.reason == Reason::UnusedGrowth
+    /// Whether the change is made although the agent is paused, because it takes back growth.
+    pub fn ignores_pause(&self) -> bool {
+        matches!(
+            self.reason,
+            Reason::UnusedGrowth
+                | Reason::ReclaimedForNode {
+                    cause: Some(crate::ReclaimCause::Pause),
+                    ..
+                }
+        )
     }
 
     /// Whether the guest gets more.

@@ -20,6 +20,8 @@ pub struct BeforePrepare {
     pub vcpus: Option<u32>,
     /// Whether `shares: 0` is that of `prepare`, also if the admin has edited `balloon` since.
     pub has_set_shares: bool,
+    /// Whether `prepare` has added cores.
+    pub has_added_cores: bool,
 }
 
 /// The settings with which a VM can get more resources.

@@ -30,7 +30,7 @@ pub enum Reason {
     },
     /// The guest has not used the memory that it got in advance.
     UnusedAfterRise,
-    /// The agent is paused or stops, and the guest does not use this memory above its configured size.
+    /// The guest does not use this memory above its configured size. Another guest lacks memory, or the agent is paused or stops.
     UnusedGrowth,
     /// The guest no longer needs the memory that it got for its page cache.
     UnusedCache {
@@ -326,6 +326,11 @@ pub enum Reason {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         #[serde(rename = "promised")]
         committed: Option<Amount>,
+    },
+    /// The memory of the guest cannot grow far enough for more vCPUs.
+    VcpusFollowMemory {
+        /// The memory that the guest can count on.
+        memory: Amount,
     },
     /// No other node could run a larger guest after a failover.
     NoFailoverFit {

@@ -80,12 +80,22 @@ pub enum SetBy {
 pub enum FileUpdate {
     /// The file gets the lasting size that the guest already has.
     Size(Method, Mib),
-    /// `shares: 0` keeps pvestatd from moving a balloon that the agent has set.
+    /// `shares: 0` keeps pvestatd from raising a balloon that the agent has set.
     StopAutoBallooning,
+    /// The same for a VM with a minimum, which loses its `balloon` instead. With `shares: 0`, a copy of the VM would boot with that
+    /// minimum, and stay there on a node without the agent.
+    DeleteMinimum,
     /// The configured `balloon` replaces one of the agent that is not meant to last.
     RestoreBalloon,
     /// A stopped VM gets its configured `vcpus` back, because programs count the CPUs once, at their start.
     RestoreVcpus,
+}
+
+impl FileUpdate {
+    /// Whether the update takes the balloon away from pvestatd, which cannot wait for a running change.
+    pub fn ends_auto_ballooning(self) -> bool {
+        matches!(self, Self::StopAutoBallooning | Self::DeleteMinimum)
+    }
 }
 
 impl Reclaimed {

@@ -67,8 +67,13 @@ pub enum Gap {
     NodeLacksMemory {
         /// The largest size that the node can back.
         most: f64,
-        /// Whether the node runs VMs from which the agent may not reclaim, because they have not opted in.
-        has_unmanaged_vms: bool,
+        /// Whether the node runs VMs that give no memory for growth, because they are not managed or have no limit for their memory.
+        has_vms_without_range: bool,
+    },
+    /// The vCPUs grow only by the factor that the memory can count on.
+    FollowsMemory {
+        /// That memory.
+        memory: f64,
     },
     /// The mode is not `auto`.
     NotAutomatic,

@@ -63,6 +63,18 @@ pub enum TrustTags {
     Registered,
 }
 
+/// How the admin has chosen a managed guest. This decides its [default maximum](crate::Limits::new).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Chosen {
+    /// Together with others: by a pattern, or by `manage` for a whole node, a pool, a tag or a range.
+    InGroup,
+    /// By its tag, which can also come from `manage` for a group.
+    ByTag,
+    /// By its own VMID in `select.vms`, or by `manage` for this very guest.
+    ByName,
+}
+
 /// An entry of `select.vms` or `select.exclude`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -188,6 +200,11 @@ impl Select {
         self.vms.iter().find(|entry| entry.selects(vm, tags))
     }
 
+    /// Whether `vms` has the VMID of `vm` as an entry of its own.
+    pub(super) fn names(&self, vm: &Candidate<'_>) -> bool {
+        !vm.member.is_released && self.vms.contains(&vm.id.into())
+    }
+
     /// Whether `vm` is managed even without an opt-in tag.
     pub fn manages_by_list(&self, vm: &Candidate<'_>) -> bool {
         self.listed(vm).is_some() && self.excluded(vm).is_none()
@@ -307,10 +324,10 @@ mod tests {
         ] {
             let tags = [tag.to_owned()];
             let found = match settings.selection(&vm(&tags, &[])) {
-                Selection::Managed(own) => Some(own.profile.as_str()),
+                Selection::Managed(own) => Some(own.profile.clone()),
                 Selection::No | Selection::Unusable(_) => None,
             };
-            assert_eq!(found, profile, "{tag}");
+            assert_eq!(found.as_deref(), profile, "{tag}");
         }
     }
 

@@ -9,6 +9,7 @@ pub use damping::{Damping, Rate};
 pub use guest_agent::GuestAgentUse;
 pub use shrink::Shrink;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -81,7 +82,7 @@ pub enum Selection<'a> {
     /// The guest did not opt in, or is excluded.
     No,
     /// The guest is managed with these settings.
-    Managed(&'a VmSettings),
+    Managed(Cow<'a, VmSettings>),
     /// The guest opted in, but its settings are invalid, with the reason.
     Unusable(String),
 }
@@ -108,6 +109,9 @@ pub struct VmSettings {
     /// The limits for which [`Self::for_guest`] has switched a resource off.
     #[serde(skip)]
     pub ambiguous: crate::AmbiguousLimits,
+    /// How the guest was chosen.
+    #[serde(skip)]
+    pub chosen: crate::Chosen,
     /// Whether `manage` has set `cpu.max` for this very guest.
     #[serde(skip)]
     pub has_own_cpu_max: bool,
@@ -413,21 +417,27 @@ impl Settings {
         if tagged.is_none() && self.select.listed(vm).is_none() {
             return Selection::No;
         }
-        match self.settings_of(vm.id, tagged) {
-            Ok(settings) => Selection::Managed(settings),
-            Err(why) => Selection::Unusable(why),
+        let mut own = match self.settings_of(vm.id, tagged) {
+            Ok(own) => Cow::Borrowed(own),
+            Err(why) => return Selection::Unusable(why),
+        };
+        if self.select.names(vm) {
+            own.to_mut().chosen = crate::Chosen::ByName;
+        } else if tagged.is_none() {
+            own.to_mut().chosen = crate::Chosen::InGroup;
         }
+        Selection::Managed(own)
     }
 
     /// The settings of `vm`. For a guest that did not opt in: those that it would have with a plain tag.
     ///
     /// # Errors
     /// The settings are invalid.
-    pub fn after_opt_in(&self, vm: &Candidate<'_>) -> Result<&VmSettings, String> {
+    pub fn after_opt_in(&self, vm: &Candidate<'_>) -> Result<Cow<'_, VmSettings>, String> {
         match self.selection(vm) {
             Selection::Managed(settings) => Ok(settings),
             Selection::Unusable(why) => Err(why),
-            Selection::No => self.settings_of(vm.id, None),
+            Selection::No => self.settings_of(vm.id, None).map(Cow::Borrowed),
         }
     }
 

@@ -6,7 +6,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Actor, AdminLimits, Amount, Cores, Hint, KEY_LIFETIME, Mib, Moment, RequestKey, VmSettings,
+    Actor, AdminLimits, Amount, Chosen, Cores, Hint, KEY_LIFETIME, Mib, Moment, RequestKey,
+    VmSettings,
 };
 
 /// A range of sizes. Both ends belong to it.
@@ -93,6 +94,9 @@ pub struct UserLimits {
     /// The limits from `manage`. They need no permission in the profile, and the two above override them.
     #[serde(default, skip_serializing_if = "AdminLimits::is_empty")]
     pub admin: AdminLimits,
+    /// How `manage` has chosen the guest, if its tag does not show that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chosen: Option<Chosen>,
 }
 
 /// All settings that users made for one guest. They survive a restart of the agent and move with the guest to another
@@ -137,15 +141,21 @@ impl<T: Ord + Copy> UserLimit<T> {
 }
 
 impl UserLimits {
-    /// Whether no user set a limit.
+    /// Whether there is nothing to store.
     pub fn is_empty(&self) -> bool {
-        self.cpu.is_none() && self.memory.is_none() && self.admin.is_empty()
+        !self.has_values() && self.chosen.is_none()
+    }
+
+    /// Whether a user or `manage` has set a limit or a method.
+    pub fn has_values(&self) -> bool {
+        self.cpu.is_some() || self.memory.is_some() || !self.admin.is_empty()
     }
 
     /// The limits that apply with the ranges `allow`.
     pub fn allowed(&self, allow: &Allow) -> Self {
         Self {
             admin: self.admin,
+            chosen: self.chosen,
             cpu: self.cpu.as_ref().and_then(|cpu| cpu.allowed(&allow.cpu)),
             memory: self
                 .memory
@@ -158,6 +168,7 @@ impl UserLimits {
     pub fn valid_at(&self, now: Moment) -> Self {
         Self {
             admin: self.admin,
+            chosen: self.chosen,
             cpu: self.cpu.clone().filter(|limit| !limit.has_ended(now)),
             memory: self.memory.clone().filter(|limit| !limit.has_ended(now)),
         }
@@ -193,8 +204,16 @@ impl VmSettings {
     /// These settings with the limits that users set, as far as the administrator allows them. An open window of the
     /// schedule still has precedence.
     pub fn with_limits(&self, users: &UserLimits) -> Cow<'_, Self> {
-        let UserLimits { cpu, memory, admin } = users.allowed(&self.allow);
+        let UserLimits {
+            cpu,
+            memory,
+            admin,
+            chosen,
+        } = users.allowed(&self.allow);
         let mut settings = self.with_admin_limits(admin);
+        if let Some(chosen) = chosen.filter(|_| self.chosen != Chosen::ByName) {
+            settings.to_mut().chosen = chosen;
+        }
         if let Some(limit) = cpu {
             let cpu = &mut settings.to_mut().cpu;
             (cpu.min, cpu.max) = (limit.min.or(cpu.min), limit.max.or(cpu.max));

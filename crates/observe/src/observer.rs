@@ -445,7 +445,7 @@ fn needed(settings: &Settings) -> OptionalFiles {
 fn configured_maximum(settings: &Settings, vm: &Candidate<'_>, config: &VmConfig) -> (Cores, Mib) {
     match settings.selection(vm) {
         Selection::Managed(own) => {
-            let widest = Limits::widest(own, &config.configured_options());
+            let widest = Limits::widest(&own, &config.configured_options());
             (widest.cpu_max, widest.memory_max)
         }
         Selection::No | Selection::Unusable(_) => (Cores::ZERO, Mib::ZERO),

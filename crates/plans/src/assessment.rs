@@ -89,7 +89,7 @@ impl Assessment {
         let adviser = Adviser {
             inputs,
             preparation: &preparation,
-            settings: configured,
+            settings: &configured,
             config: &guest.config,
             configured: &guest.configured,
             is_for_next_start: false,
@@ -138,7 +138,7 @@ impl Assessment {
             own,
             configured: &guest.configured,
             next: adviser.next,
-            has_own_limits: settings.vms.contains_key(&guest.vm) || !limits.is_empty(),
+            has_own_limits: settings.vms.contains_key(&guest.vm) || limits.has_values(),
             onlines_vcpus: has_guest_agent(&guest.config) && own.guest_agent.onlines_vcpus(),
             shrinks_always: Resource::ALL.into_iter().filter(shrinks_always).collect(),
             automatic: gaps,
@@ -178,7 +178,7 @@ fn short_range<F>(
         let most = next.unprepared().most_memory() + *account.short_ranges.get(&inputs.guest.vm)?;
         (most < max).then_some(Gap::NodeLacksMemory {
             most: most.as_f64(),
-            has_unmanaged_vms: account.has_unmanaged_vms,
+            has_vms_without_range: account.has_vms_without_range,
         })
     }))
 }

@@ -314,7 +314,7 @@ fn too_deep_a_cut(
     }
     let own = guest.with_limits(
         inputs.files,
-        inputs.settings.after_opt_in(&inputs.candidate()?)?,
+        &*inputs.settings.after_opt_in(&inputs.candidate()?)?,
     )?;
     let minimum = own.minimum(
         resource,
@@ -360,7 +360,7 @@ fn fixed_limits(
     let Selection::Managed(own) = inputs.settings.selection(&inputs.candidate()?) else {
         return Ok([None; 2]);
     };
-    let own = inputs.guest.with_limits(inputs.files, own)?;
+    let own = inputs.guest.with_limits(inputs.files, &own)?;
     Ok(match resource {
         Resource::Cpu if own.cpu.method != CpuMethod::Off => {
             [own.cpu.min, own.cpu.max].map(|limit| limit.map(Amount::Cpu))

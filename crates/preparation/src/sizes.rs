@@ -60,6 +60,7 @@ impl Preparation<'_> {
         BeforePrepare {
             has_set_shares: options.shares == Some(0)
                 && self.recent(Resource::Memory).any(has_set_shares),
+            has_added_cores: self.recent(Resource::Cpu).any(Edition::is_prepared),
             memory,
             vcpus: limit.map(|limit| limit.ceil()),
         }

@@ -375,9 +375,13 @@ impl<'a> Evidence<'a> {
         let file = self.file;
         let mut edits = base.differences(now);
         edits.retain(|option| !self.is_explained(*option, base, origin, now));
-        // Some dialogs and tools delete `shares` with each edit of the memory.
-        if base.holder.is_some() && edits == [SizeOption::Shares] && now[&edits[0]].is_none() {
-            edits.clear();
+        // Some dialogs and tools delete `shares` with each edit of the memory. That is no wish for auto-ballooning up to the ceiling.
+        let keeps_ceiling = !edits.contains(&SizeOption::Memory)
+            && (!edits.contains(&SizeOption::Balloon)
+                || number(now, SizeOption::Balloon)
+                    .is_some_and(|size| size > 0 && Some(size) < number(now, SizeOption::Memory)));
+        if base.holder.is_some() && keeps_ceiling && number(now, SizeOption::Shares).is_none() {
+            edits.retain(|option| *option != SizeOption::Shares);
         }
         let has_other_sockets = self.resource == Resource::Cpu && base.sockets != file.sockets();
         let mut plain = file.fitted(overlay(&base.plain, now, &edits));

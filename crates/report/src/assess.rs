@@ -251,10 +251,11 @@ impl Assessor {
         let own = self.settings.after_opt_in(guest)?;
         Ok(match self.facts.user_settings.get(&guest.id) {
             Some(Err(why)) => return Err(why.to_string()),
-            Some(Ok(users)) if users.identity().can_be(config.identity()) => {
+            Some(Ok(users)) if users.identity().can_be(config.identity()) => Cow::Owned(
                 own.with_limits(&users.limits.valid_at(self.at))
-            }
-            _ => Cow::Borrowed(own),
+                    .into_owned(),
+            ),
+            _ => own,
         })
     }
 

@@ -102,7 +102,7 @@ pub(super) fn print_heading(
                 "\nSettings of {} {id} while it is managed:",
                 guest.kind
             )?;
-            if !guest.limits.is_empty() {
+            if guest.limits.has_values() {
                 writeln!(
                     out,
                     "(`manage` or `limits` overrides these settings: {})",

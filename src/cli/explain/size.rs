@@ -165,7 +165,7 @@ fn because(reason: &Reason) -> &'static str {
         Reason::UnderMemoryPressure { .. } | Reason::ProgramKilled { .. } => {
             " because the guest was under memory pressure"
         }
-        Reason::UnusedGrowth => " because the agent was paused or stopped",
+        Reason::UnusedGrowth => " because the guest did not use its growth",
         Reason::NeedRises { .. } => " because its need was rising",
         Reason::UnusedCache { .. } => " because the guest did not need its larger page cache",
         Reason::CacheTooSmall { .. } => " because the guest's page cache was too small",

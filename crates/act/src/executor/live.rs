@@ -286,7 +286,7 @@ impl Executor {
     ) -> Result<Option<VmConfig>, OutcomeCause> {
         let vm = change.vm;
         let shrinks = !change.grows();
-        let obeys_pause = (live.is_lasting || shrinks) && !change.begins_pause();
+        let obeys_pause = (live.is_lasting || shrinks) && !change.ignores_pause();
         let (files, layout, node) = (self.files.clone(), self.layout.clone(), self.node.clone());
         let check = move || {
             if obeys_pause && pause::effective_for_node(&layout).is_some() {
@@ -388,8 +388,11 @@ impl Executor {
             new_baseline = authorization.new_baseline;
             let option = match update {
                 FileUpdate::StopAutoBallooning => vec![("shares", "0".to_owned())],
-                FileUpdate::RestoreBalloon | FileUpdate::RestoreVcpus => {
+                FileUpdate::DeleteMinimum
+                | FileUpdate::RestoreBalloon
+                | FileUpdate::RestoreVcpus => {
                     self.edit_file(vm, move |guest, files, runs| match update {
+                        FileUpdate::DeleteMinimum => guest.delete_minimum(files, clock::now()),
                         FileUpdate::RestoreBalloon => guest.restore_balloon(files, clock::now()),
                         // The VM has started meanwhile, and the next decision plugs its vCPUs.
                         _ if runs => Ok(()),

@@ -64,6 +64,9 @@ struct ManageBody {
     memory: Option<RequestedLimits<Bound<Mib>>>,
     /// The value for `cpu.method`; `auto` removes it. Needs Sys.Modify on /.
     cpu_method: Option<CpuMethod>,
+    /// The guest is one of a group, as with `manage --all`: without a maximum, it stays at its configured size.
+    #[serde(default)]
+    in_group: bool,
     /// Also set the options that the VM needs to reach its maximums. Needs the privileges of `prepare`.
     #[serde(default)]
     prepare: bool,
@@ -79,6 +82,7 @@ fn manage(
         cpu,
         memory,
         cpu_method,
+        in_group,
         prepare,
         dry_run,
     }: ManageBody,
@@ -96,6 +100,7 @@ fn manage(
             memory,
             cpu_method,
         },
+        in_group,
         prepare,
         dry_run,
     })

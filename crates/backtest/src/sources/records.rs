@@ -183,7 +183,7 @@ fn find(
         .after_opt_in(&datacenter.candidate(vm, &read.config))
         .map_err(|e| left_out(&e))?;
     let own = with_explicit_shrink(
-        own,
+        &own,
         &read.known_preparation(&files).percentage_base(),
         &settings.ledger,
     );

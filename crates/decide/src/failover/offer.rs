@@ -33,7 +33,7 @@ pub fn offer_of_managed(
             return None;
         };
         let users = snapshot.limits.get(&vm.id);
-        let own = users.map_or(Cow::Borrowed(own), |users| own.with_limits(users));
+        let own = users.map_or(Cow::Borrowed(&*own), |users| own.with_limits(users));
         let hints = Hint::valid_by_size(&snapshot.hints, vm.id, Resource::Memory, snapshot.at);
         let hinted = hints.last().map(|hint| Size::from(hint.at_least).to_mib());
         let least = least_size(&own, &vm.configured_options, peak)?

@@ -13,7 +13,7 @@ use super::methods::UsableMethod;
 use super::range::Range;
 use super::{Evaluation, live};
 use crate::learned::{Learned, ManualEditHold};
-use crate::readings::{pending_growth, pending_release};
+use crate::readings::{is_starting, pending_growth, pending_release};
 use crate::tuning::{ABOVE_MARGIN, BETWEEN_STEPS, KEPT_FROM_GROWTH, LEAST_CALM, WORTHWHILE};
 
 /// The sizes between which the agent may move a guest to balance the node.
@@ -26,6 +26,8 @@ pub(crate) struct Adjustment {
     pub(crate) least: Size,
     /// The size for the peak of the last minutes.
     pub(crate) in_use: Size,
+    /// The part of that size which the guest keeps while another one waits for memory.
+    pub(crate) keeps: Size,
     /// The size for the peak of the last hours. The rest is idle.
     pub(crate) peak_size: Size,
     pub(crate) configured: Size,
@@ -92,6 +94,11 @@ impl Evaluation<'_> {
         } else {
             sizes.least
         });
+        let keeps = if resource == Resource::Memory && self.node.has_waiting_need {
+            in_use.min(stop(sizes.present))
+        } else {
+            in_use
+        };
         let configured = method.configured_size(vm).max(range.bottom);
         // A guest with `deflate-on-oom` would take used memory back at once.
         let yields_used = method.method.moves_balloon()
@@ -99,11 +106,12 @@ impl Evaluation<'_> {
             && self.node.claims_used_memory;
         let least = match (vm.kind(), resource) {
             // Up to its configured size, a container counts with its usage, so a lower limit frees nothing.
-            (GuestKind::Lxc, Resource::Memory) => in_use.max(configured),
+            (GuestKind::Lxc, Resource::Memory) => keeps.max(configured),
             (GuestKind::Lxc, Resource::Cpu) => Size::INFINITE,
-            _ if yields_used => in_use.min(configured),
-            _ => in_use,
+            _ if yields_used => keeps.min(configured),
+            _ => keeps,
         };
+        let least = least.max(self.protected_size(vm, method, configured, learned));
         let (can_shrink, shrinks_to) = self.next_step_down(vm, method, least, learned);
         // Taking used memory causes an OOM kill, so it waits until the node runs out. No other guest shrinks in its place meanwhile.
         let shrinks_to = shrinks_to
@@ -111,13 +119,18 @@ impl Evaluation<'_> {
                 if self.node.is_running_out {
                     size
                 } else {
-                    size.max(in_use)
+                    size.max(keeps)
                 }
             })
             .filter(|size| method.shrinks_to(*size));
 
         let resting = self.resting_size(vm, method, range.top);
-        let calm = settings.cooldown.down.max(LEAST_CALM);
+        // Only an overcommitted node is likely to need the memory again.
+        let calm = if resource == Resource::Memory && self.node.sizes_fit {
+            BETWEEN_STEPS
+        } else {
+            settings.cooldown.down.max(LEAST_CALM)
+        };
         let waits = learned.was_reduced(resource, calm, self.now);
         let owed = resting.filter(|size| is_held_below(vm, method, *size, learned));
         let from_spare =
@@ -151,6 +164,7 @@ impl Evaluation<'_> {
         Some(Adjustment {
             least: if can_shrink { least } else { current },
             in_use,
+            keeps,
             peak_size: stop(sizes.peak_size),
             configured,
             pvestatd_size,
@@ -165,6 +179,28 @@ impl Evaluation<'_> {
             uses_cache: state.keep_cache_until.is_some(),
             ..Adjustment::fixed(vm, method, current)
         })
+    }
+
+    /// The size that a pause or a rise of the guest keeps from the node. Growth is not protected on a node that is running out of memory.
+    fn protected_size(
+        &self,
+        vm: &VmView,
+        method: &UsableMethod,
+        configured: Size,
+        learned: &Learned,
+    ) -> Size {
+        let rises = method.method.resource() == Resource::Memory
+            && self.rises(vm, learned)
+            && !self.node.is_below_reserve
+            // A boot is a rise too, but the node has no memory for the rest of its size yet.
+            && !is_starting(vm);
+        if rises && !self.node.is_running_out {
+            method.allocation
+        } else if rises || self.snapshot.cluster.pause.is_some() {
+            configured
+        } else {
+            Size::ZERO
+        }
     }
 
     /// The adjustment of a VM that is already growing to `to`. The same change can return all its reclaimed memory.
@@ -221,7 +257,8 @@ impl Evaluation<'_> {
             return (false, None);
         }
         let resource = method.method.resource();
-        let is_urgent = self.is_buffer_gone(resource);
+        let is_needed = self.has_range && (self.node.has_growth || self.node.has_waiting_need);
+        let is_urgent = self.is_buffer_gone(resource) || resource == Resource::Memory && is_needed;
 
         // The cooldown prevents flapping, which a second shrink cannot cause. No page cache grows into the freed memory.
         let state = learned.state(vm.id, resource);
@@ -238,7 +275,7 @@ impl Evaluation<'_> {
         // A balloon gets its whole target at once. It is stopped on its way if the guest comes to need the memory.
         let step = if method.method.moves_balloon() {
             self.check_backoff(vm, method, false, learned)
-                .and_then(|()| live::check_reclaim(vm, self.snapshot))
+                .and_then(|()| live::check_reclaim(vm))
                 .and_then(|()| self.check_holds(vm, method, cooldown, watch, learned))
                 .map(|()| least)
         } else {
@@ -278,21 +315,24 @@ impl Evaluation<'_> {
 pub(super) struct AdjustmentSizes {
     peak_size: Size,
     least: Size,
+    /// The size for the present need, and for what was promised to the guest.
+    present: Size,
     from_spare: Option<(Size, GrowReason)>,
 }
 
 impl AdjustmentSizes {
-    /// The sizes for a guest with the allocation `current`.
-    pub(super) fn of(answer: &PolicyAnswer, current: Size) -> Self {
+    /// The sizes for a guest with the allocation `current`, whose present need asks for the size `for_need`.
+    pub(super) fn of(answer: &PolicyAnswer, current: Size, for_need: Size) -> Self {
         // A VM that wants to grow has nothing to spare for others.
-        let least = if answer.wanted > current {
-            Size::INFINITE
+        let (least, present) = if answer.wanted > current {
+            (Size::INFINITE, Size::INFINITE)
         } else {
-            answer.enough
+            (answer.enough, for_need.max(answer.promised))
         };
         Self {
             peak_size: answer.peak_size.max(least),
             least,
+            present,
             from_spare: answer.from_spare,
         }
     }
@@ -305,6 +345,7 @@ impl Adjustment {
             method: method.clone(),
             current,
             in_use: current,
+            keeps: current,
             configured: method.configured_size(vm),
             peak_size: current,
             least: current,
@@ -326,11 +367,16 @@ impl Adjustment {
         if !self.can_shrink || self.is_filled_at_boot {
             return Size::ZERO;
         }
-        let keeps = (self.peak_size.min(self.configured))
-            .max(self.configured * KEPT_FROM_GROWTH)
-            .max(self.in_use)
+        let keeps = (self.configured * KEPT_FROM_GROWTH)
+            .max(self.keeps)
             .max(self.least);
         (occupied.min(self.current) - keeps).max(Size::ZERO)
+    }
+
+    /// The configured size, or what auto-ballooning would give if that is less.
+    pub(crate) fn configured_share(&self) -> Size {
+        self.pvestatd_size
+            .map_or(self.configured, |size| size.min(self.configured))
     }
 
     /// The amount that the agent can reclaim without going below the guest's recent peak.

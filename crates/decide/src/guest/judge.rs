@@ -140,7 +140,8 @@ impl Evaluation<'_> {
         proposal.repeated_skip = state.repeated_skip(self.now);
         proposal.was_refused = state.was_refused(self.now);
 
-        let sizes = AdjustmentSizes::of(&answer, methods.first().allocation);
+        let for_need = self.size_for_need(vm, answer.need + state.rise.lead());
+        let sizes = AdjustmentSizes::of(&answer, methods.first().allocation, for_need);
         let (under_pressure, read, ends_shortage) =
             (answer.under_pressure, answer.read, answer.ends_shortage);
         proposal.starved = ends_shortage.is_some() || answer.is_tight || answer.follows_kill;
@@ -170,6 +171,8 @@ impl Evaluation<'_> {
         let surplus = self.surplus(vm, &present, &range, &answer, learned);
         proposal.without_unused_growth =
             self.without_unused_growth(vm, &present, &range, &answer, learned);
+        proposal.growth_unused_for =
+            (state.growth_unused_since).map_or(Duration::ZERO, |at| self.now.since(at));
         proposal.low_reading = method.shrinks_to(to).then_some(read);
         match self.evaluate_change(vm, &method, &range, to, answer, learned) {
             Ok((to, reason)) if self.vm_settings().mode == Mode::Auto => {
@@ -332,7 +335,8 @@ impl Evaluation<'_> {
             return Err(Reason::InProgress);
         }
         let low = state.low;
-        if low.after(Some(answer.read)).readings < LOW_READINGS {
+        let rises = resource == Resource::Memory && self.rises(vm, learned);
+        if rises || low.after(Some(answer.read)).readings < LOW_READINGS {
             return Err(Reason::FirstLowReading);
         }
         let cooldown = self.vm_settings().cooldown.down;

@@ -15,7 +15,7 @@ use super::page_cache::record_cache_misses;
 use super::range::{Range, as_configured};
 use super::{Evaluation, watchdog};
 use crate::gates;
-use crate::learned::{Learned, ResourceLearned};
+use crate::learned::{Learned, ResourceLearned, has_ceiling};
 use crate::policy::{Observation, Policy, Want, program};
 use crate::usage::Usage;
 
@@ -60,9 +60,13 @@ pub(crate) fn hold_methods_moved_by_hand(
                 && vm.memory.balloon.shares == Some(0)
                 && vm.configured_options.shares != Some(0);
             // A hold would keep the guest below its configured size, although nobody chose the smaller value.
-            if (change.was_agents || is_minimum)
-                && SizeOption::rank(change.to) < SizeOption::rank(change.from)
-            {
+            let is_unmeant = (change.was_agents || is_minimum)
+                && SizeOption::rank(change.to) < SizeOption::rank(change.from);
+            // Auto-ballooning is no size, and a hold would keep the agent from using the device.
+            let ends_plugs = change.option.method_of(vm.kind()) == Method::Balloon
+                && vm.memory.virtio_mem.is_some()
+                && !has_ceiling(vm);
+            if is_unmeant || ends_plugs {
                 hold = Duration::ZERO;
             } else {
                 learned.hold(vm, change, hold, now);

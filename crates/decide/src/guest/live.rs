@@ -62,11 +62,11 @@ pub(super) fn check_raise(
     snapshot: &Snapshot,
     now: Moment,
 ) -> Result<(), Reason> {
-    // A pause must not cause an OOM kill in a guest whose memory the agent has reclaimed.
-    let runs_out = is_running_out(vm, method, state);
-    if !(runs_out && state.balloon.is_agents(vm)) {
+    // A guest gets back what the agent has taken, also during a pause. `check_growth` forbids any more.
+    if !state.balloon.is_agents(vm) {
         check_pause(snapshot)?;
     }
+    let runs_out = is_running_out(vm, method, state);
 
     let running = vm
         .running_changes
@@ -95,9 +95,9 @@ pub(super) fn check_raise(
     }
 }
 
-/// Checks the obstacles to reclaiming memory for the node.
-pub(super) fn check_reclaim(vm: &VmView, snapshot: &Snapshot) -> Result<(), Reason> {
-    check_migration(vm).and(check_pause(snapshot))?;
+/// Checks the obstacles to reclaiming memory for the node. A pause protects only the configured size, so it is none of them.
+pub(super) fn check_reclaim(vm: &VmView) -> Result<(), Reason> {
+    check_migration(vm)?;
     if is_changing_memory(vm) {
         return Err(Reason::InProgress);
     }
@@ -109,7 +109,7 @@ pub(super) fn is_changing_memory(vm: &VmView) -> bool {
     running.any(|change| change.method.resource() == Resource::Memory)
 }
 
-fn check_pause(snapshot: &Snapshot) -> Result<(), Reason> {
+pub(super) fn check_pause(snapshot: &Snapshot) -> Result<(), Reason> {
     let by = snapshot
         .cluster
         .pause
@@ -159,6 +159,17 @@ pub(crate) fn reclaimed(vm: &VmView, balloon: &BalloonState, max: Mib, now: Mome
     sizes.map_or(Size::ZERO, |(current, target)| {
         (configured - current.max(target)).max(Size::ZERO)
     })
+}
+
+/// The memory above its configured size that the agent has given to a running guest, after its running change.
+pub(crate) fn growth(vm: &VmView, balloon: &BalloonState, now: Moment) -> Size {
+    let size = match vm.kind() {
+        GuestKind::Qemu => balloon.size_and_target(vm, now).map(|(_, target)| target),
+        GuestKind::Lxc => vm.memory.ceiling.get().map(Size::from),
+    };
+    let is_agents = balloon.is_agents(vm) || is_changing_memory(vm);
+    let size = size.filter(|_| is_agents && vm.power != Power::Stopped);
+    (size.unwrap_or_default() - vm.configured_options.most_memory().into()).max(Size::ZERO)
 }
 
 /// The memory above its configured and its present size that a running VM can take with `deflate-on-oom`.

@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use vm_autoscale_model::{
     Capability, CurrentSettings, Hold, HostLimits, Limits, MemoryOvercommit, Method, Mode, Moment,
-    OpenWindow, Reason, Resource, ResourceSettings, Selection, Settings, Size, Snapshot,
+    OpenWindow, Power, Reason, Resource, ResourceSettings, Selection, Settings, Size, Snapshot,
     VmSettings, VmView, Zone,
 };
 
@@ -53,6 +53,12 @@ pub(crate) struct NodePressure {
     pub(crate) claims_used_memory: bool,
     /// Whether the node is below its reserve, or is filling so fast that balloons must move now to prevent that.
     pub(crate) is_running_out: bool,
+    /// Whether a guest waits for memory that it needs now.
+    pub(crate) has_waiting_need: bool,
+    /// Whether the node has the configured sizes of all its running guests.
+    pub(crate) sizes_fit: bool,
+    /// Whether a guest uses memory above its configured size.
+    pub(crate) has_growth: bool,
     /// The memory above its `balloon` that pvestatd would give each auto-ballooned VM without the agent. `None` unless such a VM
     /// did not opt in.
     pub(crate) pvestatd_share: Option<Size>,
@@ -70,8 +76,8 @@ pub(crate) fn proposals(
     let mut proposals = Vec::with_capacity(snapshot.vms.len() * Resource::ALL.len());
     for vm in snapshot.vms.values() {
         let selection = settings.selection(&vm.candidate());
-        let selected = match selection {
-            Selection::Managed(own) => Some(own),
+        let selected = match &selection {
+            Selection::Managed(own) => Some(&**own),
             Selection::No | Selection::Unusable(_) => None,
         };
         let users = snapshot.limits.get(&vm.id);
@@ -87,6 +93,7 @@ pub(crate) fn proposals(
             .map(|own| own.for_guest(&vm.configured_options));
         let managed = own.as_ref().map(|own| Evaluation {
             shrinks_always,
+            has_range: own.has_memory_range(&vm.configured_options),
             ..Evaluation::new(vm, own, snapshot, settings, node, now)
         });
         let current = managed.as_ref().map(Evaluation::vm_settings);
@@ -143,6 +150,8 @@ struct Evaluation<'a> {
     node: NodePressure,
     /// [`VmSettings::shrinks_always`] for CPU and for memory.
     shrinks_always: [bool; 2],
+    /// See [`VmSettings::has_memory_range`].
+    has_range: bool,
     /// Whether the guest has a price or a budget.
     is_billed: bool,
     /// Whether the guest only gets back what the agent has taken: see [`opted_out`].
@@ -171,6 +180,7 @@ impl<'a> Evaluation<'a> {
             host: &settings.host,
             node,
             shrinks_always: [false; 2],
+            has_range: false,
             is_billed: own.is_billed(&settings.ledger),
             has_opted_out: false,
         }
@@ -183,6 +193,7 @@ impl<'a> Evaluation<'a> {
             self.allow_for_offline_vcpus(vm, &mut proposal, learned);
             self.guard_vcpus(vm, &mut proposal, learned);
             proposal.restores_vcpus = self.would_boot_reduced(vm);
+            proposal.follows_memory = self.own.memory_that_vcpus_follow(&vm.configured_options);
         }
         proposal.priority = self.vm_settings().priority;
         proposal.is_automatic = self.vm_settings().mode == Mode::Auto;
@@ -200,7 +211,13 @@ impl<'a> Evaluation<'a> {
             proposal.may_borrow = self.host.memory_overcommit == MemoryOvercommit::Auto
                 && proposal.verdict.method == Some(live::memory_method(vm));
             let occupied = vm.memory.resident.get().unwrap_or_default();
+            proposal.has_range = self.has_range;
+            proposal.is_auto_ballooned =
+                vm.power == Power::Running && vm.memory.auto_ballooning().can_lower();
+            proposal.growth = live::growth(vm, balloon, self.now);
+            proposal.rises = learned.state(vm.id, resource).rise.goes_on(self.now);
             proposal.lendable = (proposal.adjustment.as_ref())
+                .filter(|_| self.has_range)
                 .map_or(Size::ZERO, |it| it.lendable(occupied.into()));
             proposal.grown_cache = cache_growth::held(vm, learned, self.now);
             proposal.deflatable = live::deflatable(vm, balloon, self.now);

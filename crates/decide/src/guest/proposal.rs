@@ -1,6 +1,7 @@
 //! The proposal for one resource of one VM, and the way from all proposals to the changes of the plan.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use vm_autoscale_model::{
     Allow, Amount, Change, Cores, GrowthLimit, GuestKind, Method, Mib, Moment, ProgramQuestion,
@@ -60,7 +61,17 @@ pub(crate) struct Proposal {
     pub(crate) deflatable: Size,
     /// Whether a need above the configured size may get the idle memory of other VMs. False for CPU.
     pub(crate) may_borrow: bool,
-    /// The memory that the guest occupies, and can give up for such a need.
+    /// See [`vm_autoscale_model::VmSettings::has_memory_range`]. False for CPU.
+    pub(crate) has_range: bool,
+    /// Whether pvestatd shrinks the VM on a node above its target. False for CPU.
+    pub(crate) is_auto_ballooned: bool,
+    /// Whether the need for memory is rising. False for CPU.
+    pub(crate) rises: bool,
+    /// See [`super::live::growth`]. Zero for CPU.
+    pub(crate) growth: Size,
+    /// See [`vm_autoscale_model::VmSettings::memory_that_vcpus_follow`]. `None` for memory.
+    pub(crate) follows_memory: Option<Mib>,
+    /// The memory that the guest occupies, and can give up for the growth of another.
     pub(crate) lendable: Size,
     /// The guest shrinks below this size only if the node runs low. `None` if it follows its need, or is not measured.
     pub(crate) resting_size: Option<Size>,
@@ -70,8 +81,9 @@ pub(crate) struct Proposal {
     pub(crate) adjustment_if_refused: Option<Box<Adjustment>>,
     /// The memory that the guest gives up first, if another one needs it.
     pub(crate) surplus: Option<Surplus>,
-    /// The shrink that takes back its unused growth before the agent is paused or stops.
+    /// The shrink that takes back its unused growth, and the time for which that has been unused.
     pub(crate) without_unused_growth: Option<(UsableMethod, Size)>,
+    pub(crate) growth_unused_for: Duration,
     /// The memory that the guest holds for its page cache above its configured size.
     pub(crate) grown_cache: Size,
     /// The scale-up that the guest gets from idle memory of the node.
@@ -170,12 +182,18 @@ impl Proposal {
             reclaimed: Size::ZERO,
             deflatable: Size::ZERO,
             may_borrow: false,
+            has_range: false,
+            is_auto_ballooned: false,
+            rises: false,
+            growth: Size::ZERO,
+            follows_memory: None,
             lendable: Size::ZERO,
             resting_size: None,
             adjustment: None,
             adjustment_if_refused: None,
             surplus: None,
             without_unused_growth: None,
+            growth_unused_for: Duration::ZERO,
             grown_cache: Size::ZERO,
             cache_request: None,
             unplugging: None,
@@ -189,6 +207,20 @@ impl Proposal {
     /// Whether the VM grows by less than it requested, because the node has no capacity for the rest.
     pub(crate) fn is_cut(&self) -> bool {
         self.refused.is_some() && self.allocation_delta() > Size::ZERO
+    }
+
+    /// Whether the node has refused memory that the guest needs now, and not only its headroom or a reserve for later.
+    pub(crate) fn waits_for_memory(&self) -> bool {
+        self.refused.is_some_and(|request| match request.demand {
+            Demand::Need => true,
+            Demand::Growth => self.starved || self.rises,
+            Demand::Headroom | Demand::Announced | Demand::Extra => false,
+        })
+    }
+
+    /// The memory above its configured size that the guest has after the planned change.
+    pub(crate) fn planned_growth(&self) -> Size {
+        (self.growth + self.allocation_delta() - self.owed).max(Size::ZERO)
     }
 
     /// Counts the reading behind this proposal, and stores whether the node refused the scale-up or a part of it. A proposal without a
@@ -206,6 +238,11 @@ impl Proposal {
         state.in_use = (self.adjustment.as_ref())
             .filter(|_| !grows)
             .map(|it| it.in_use);
+        state.growth_unused_since =
+            (self.without_unused_growth.as_ref()).map(|_| now - self.growth_unused_for);
+        if self.waits_for_memory() {
+            state.waited = Some(now);
+        }
         state.low = state.low.after(self.low_reading);
         state.calm = state.calm.after(self.reclaimable_reading);
         match verdict.reason {
@@ -282,7 +319,9 @@ impl Proposal {
             kind: self.kind,
             urgent: self.urgent,
             // A guest in need takes any memory that the node has.
-            was_refused: self.was_refused && demand != Demand::Need,
+            was_refused: self.was_refused
+                && demand != Demand::Need
+                && !(demand == Demand::Growth && self.rises),
         })
     }
 

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use vm_autoscale_model::{Mode, Moment, NextShrink, Reason, Size, VmView};
+use vm_autoscale_model::{Mode, Moment, NextShrink, Reason, Resource, Size, VmView};
 
 use super::answer::PolicyAnswer;
 use super::methods::UsableMethod;
@@ -45,18 +45,35 @@ impl Evaluation<'_> {
         from: Size,
         peak: Size,
     ) -> Size {
-        let need = peak.to_mib();
-        let Some(by_policy) = policy::memory_for_peak(self.vm_settings(), need) else {
+        let resting_size = self.resting_size(vm, method, Size::INFINITE);
+        let size = self
+            .size_for_need(vm, peak)
+            .max(from)
+            .max(resting_size.unwrap_or_default());
+        if size < Size::INFINITE {
+            method.stop_for(size)
+        } else {
+            size
+        }
+    }
+
+    /// The size with headroom for a guest that has this `need`. Infinite with a policy program.
+    pub(super) fn size_for_need(&self, vm: &VmView, need: Size) -> Size {
+        let mib = need.to_mib();
+        let Some(by_policy) = policy::memory_for_peak(self.vm_settings(), mib) else {
             return Size::INFINITE;
         };
         // With less than half a reserve to spare, the next small rise would undo the shrink.
-        let calm = peak + Size::from(gates::least_free(vm, need)) * 1.5;
-        let resting_size = self.resting_size(vm, method, Size::INFINITE);
-        let size = Size::from(by_policy.max(watchdog::least_size(vm, need)))
-            .max(calm)
-            .max(from)
-            .max(resting_size.unwrap_or_default());
-        method.stop_for(size)
+        let calm = need + Size::from(gates::least_free(vm, mib)) * 1.5;
+        Size::from(by_policy.max(watchdog::least_size(vm, mib))).max(calm)
+    }
+
+    /// Whether the guest's need for memory is rising, so that nothing is taken from it.
+    pub(super) fn rises(&self, vm: &VmView, learned: &Learned) -> bool {
+        learned
+            .state(vm.id, Resource::Memory)
+            .rise
+            .goes_on(self.now)
     }
 
     /// Lowers the size that the policy wants to `size` once that is `due`, and announces it until then.
@@ -103,13 +120,15 @@ impl Evaluation<'_> {
         let least = answer.without_lead.min(answer.without_cache);
         if !method.shrinks_to(least)
             || method.no_shrink.is_some()
+            || self.rises(vm, learned)
             || self.vm_settings().mode != Mode::Auto
         {
             return None;
         }
         if method.method.moves_balloon() {
             self.check_backoff(vm, method, false, learned).ok()?;
-            live::check_reclaim(vm, self.snapshot).ok()?;
+            live::check_reclaim(vm).ok()?;
+            live::check_pause(self.snapshot).ok()?;
         } else {
             self.check_obstacles(vm, method, false, learned).ok()?;
         }

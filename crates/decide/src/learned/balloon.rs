@@ -542,8 +542,19 @@ pub(crate) fn size_at_start(vm: &VmView) -> Mib {
         .unwrap_or(vm.memory.configured)
 }
 
-/// The part of `size` that the file of `vm` can have. Plugged memory is never written, so the VM boots with its configured size.
+/// Whether `vm` boots with less than its `memory` by its configured options.
+pub(crate) fn has_ceiling(vm: &VmView) -> bool {
+    vm.configured_options.most_memory() < vm.configured_options.memory
+}
+
+/// The part of `size` that the file of `vm` can have. Plugged memory is never written, so the VM boots with its configured size. Nor
+/// does a VM without a ceiling get less than that size, because its backups and clones must boot with all their memory.
 pub(crate) fn size_for_file(vm: &VmView, size: Mib) -> Mib {
+    let size = if vm.kind() == GuestKind::Qemu && !has_ceiling(vm) {
+        size.max(vm.configured_options.memory.min(vm.memory.configured))
+    } else {
+        size
+    };
     if vm.memory.virtio_mem.is_some() {
         size.min(vm.memory.configured)
     } else {

@@ -27,7 +27,7 @@ mod transfer;
 mod virtio_mem;
 
 pub(crate) use backoff::Failures;
-pub(crate) use balloon::{BalloonState, boots, size_at_start, size_for_file};
+pub(crate) use balloon::{BalloonState, boots, has_ceiling, size_at_start, size_for_file};
 pub(crate) use cache_growth::CacheReads;
 pub(crate) use manual_edit_hold::ManualEditHold;
 pub(crate) use resource::{ReachedCap, ResourceLearned};
@@ -213,6 +213,15 @@ impl Learned {
     /// Whether the agent reclaimed `resource` from any VM less than `span` ago.
     pub(super) fn was_reduced(&self, resource: Resource, span: Duration, now: Moment) -> bool {
         (self.was_reduced.get(&resource)).is_some_and(|at| now.since(*at) < span)
+    }
+
+    /// Whether a guest has just needed memory that the node did not have.
+    pub(super) fn has_waiting_need(&self, now: Moment) -> bool {
+        let mut waits = self
+            .vms
+            .keys()
+            .filter_map(|vm| self.state(*vm, Resource::Memory).waited);
+        waits.any(|at| at <= now && now.since(at) <= crate::tuning::STILL_WAITS)
     }
 
     /// Stores the `memory` for managed VMs. Returns how far it has fallen since a decision of the last two seconds.

@@ -85,6 +85,12 @@ pub(crate) struct ResourceLearned {
     /// The size for the peak of the last minutes at the last tick; `None` if the guest could give up nothing.
     #[serde(skip)]
     pub(crate) in_use: Option<Size>,
+    /// The time since which the guest has had growth that it does not use.
+    #[serde(skip)]
+    pub(crate) growth_unused_since: Option<Moment>,
+    /// The last time at which the guest needed memory that the node did not have.
+    #[serde(skip)]
+    pub(crate) waited: Option<Moment>,
     /// The memory that the guest has got ahead of its last rise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "advance")]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::tuning::{FASTEST_RISE, LEAD, SMALL_STEP};
+use crate::tuning::{FASTEST_RISE, LEAD, RISE_LASTS, SMALL_STEP};
 use vm_autoscale_model::{Moment, Size};
 
 /// The need of a guest, or the used memory of the node.
@@ -14,6 +14,9 @@ pub(crate) struct Rise {
     /// The speed of the last step in MiB a second, and the part of it that counts as a rise.
     step_speed: Size,
     speed: Size,
+    /// The reading from which small steps are added up, and the last time at which they made a rise.
+    base: Option<(Size, Moment)>,
+    rose: Option<Moment>,
 }
 
 impl Rise {
@@ -31,9 +34,23 @@ impl Rise {
             step_speed
         };
         self.step_speed = step_speed;
+        let is_recent =
+            |(base, since): &(Size, Moment)| *base <= before && read.since(*since) <= RISE_LASTS;
+        let base = self.base.filter(is_recent).unwrap_or((before, at));
+        if value - base.0 >= SMALL_STEP.into() {
+            (self.base, self.rose) = (None, Some(read));
+        } else {
+            self.base = Some(base);
+        }
         self.read_before = self.last.map(|(_, at)| at);
         self.last = Some((value, read));
         step
+    }
+
+    /// Whether the value is rising at `now`, also if it does so slowly or in steps.
+    pub(crate) fn goes_on(&self, now: Moment) -> bool {
+        self.rose
+            .is_some_and(|at| at <= now && now.since(at) <= RISE_LASTS)
     }
 
     /// The speed in MiB a second.

@@ -1,9 +1,10 @@
 //! Need goes before idle memory: the rule for growth above the configured size with `host.memory_overcommit: auto`.
 //!
 //! 1. A guest in need gets the node's available memory, also if that is configured for VMs that have not touched it.
-//! 2. If that is too little, managed Linux VMs of the same or a lower priority give up idle memory. [The division](super::memory_rule)
-//!    ranks the growth in use before the rest of their configured sizes.
+//! 2. If that is too little, Linux VMs with a range for their memory give up idle memory, if their priority is not higher. The guest gets
+//!    that memory once their balloons have freed it. [The division](super::memory_rule) ranks the growth in use before their past peaks.
 //! 3. A VM that needs its configured memory gets it, in the end also from the grown guest.
+//! 4. [Growth that is no longer used](return_unused) goes to any guest that lacks memory.
 //!
 //! The first sentence lets the commitments exceed the node by the growth in use. Untouched memory covers that until the rise of the
 //! node's usage is about to reach it, so balloons move while the guest rises, and not for a lead that stays untouched.
@@ -12,12 +13,12 @@
 
 use std::collections::BTreeMap;
 
-use vm_autoscale_model::{Mib, Size, Snapshot, VmId};
+use vm_autoscale_model::{Mib, Reason, Size, Snapshot, VmId};
 
 use super::memory::NodeMemory;
 use super::overcommit::gives;
 use crate::guest::proposal::Proposal;
-use crate::tuning::WORTHWHILE;
+use crate::tuning::{GROWTH_UNUSED, WORTHWHILE};
 
 /// The terms of the node's account for this rule. All are zero if the admin has set a ratio.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -53,6 +54,29 @@ impl Growth {
     }
 }
 
+/// Takes back the growth that guests do not use: at once if the node `is_short` of memory for a scale-up, and after [`GROWTH_UNUSED`] if
+/// a guest lacks its configured size. Otherwise it stays for the next job, until the policy takes it.
+pub(super) fn return_unused(proposals: &mut [&mut Proposal], memory: &NodeMemory, is_short: bool) {
+    let is_reduced = |p: &Proposal| p.reclaimed > Size::ZERO && p.resting_size.is_some();
+    let is_missed =
+        proposals.iter().any(|p| is_reduced(p)) || memory.available < memory.for_auto_ballooned();
+    for proposal in proposals
+        .iter_mut()
+        .filter(|p| p.allocation_delta() <= Size::ZERO)
+    {
+        let is_due = is_short || is_missed && proposal.growth_unused_for >= GROWTH_UNUSED;
+        let Some((method, to)) = proposal.without_unused_growth.clone() else {
+            continue;
+        };
+        // A guest at the top of its job has a little more than its headroom, and would grow again.
+        let amount = method.allocation - to;
+        let is_worth = amount >= WORTHWHILE.into() || amount >= proposal.growth;
+        if is_due && is_worth && !proposal.rises && amount > -proposal.allocation_delta() {
+            proposal.set_target(method, to, Reason::UnusedGrowth);
+        }
+    }
+}
+
 /// See [`vm_autoscale_model::MemoryAccount::short_ranges`]. The amount holds if no other guest grows, and all fill their page caches.
 pub(crate) fn short_ranges(
     proposals: &[&mut Proposal],
@@ -61,7 +85,7 @@ pub(crate) fn short_ranges(
 ) -> BTreeMap<VmId, Mib> {
     let lends = |p: &Proposal| {
         let vm = snapshot.vms.get(&p.verdict.vm)?;
-        (!vm.memory.balloon.is_filled_at_boot).then_some(gives((vm, p.least_size?)))
+        (p.has_range && !vm.memory.balloon.is_filled_at_boot).then_some(gives((vm, p.least_size?)))
     };
     let mut by_priority = BTreeMap::<u32, Size>::new();
     for proposal in proposals {
@@ -75,7 +99,8 @@ pub(crate) fn short_ranges(
         if p.may_borrow {
             let lent: Size = by_priority.range(..=p.priority).map(|(_, it)| *it).sum();
             let idle = lent - lends(p).unwrap_or_default();
-            let free = memory.capacity - memory.configured - memory.usual_buffer;
+            let kept = memory.usual_buffer.max(memory.for_auto_ballooned());
+            let free = memory.capacity - memory.configured - kept;
             most = most.max((free + idle).min(memory.growth.bound));
         }
         let steps = Mib(most.to_mib().0 / WORTHWHILE.0 * WORTHWHILE.0);

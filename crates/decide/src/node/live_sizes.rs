@@ -1,8 +1,8 @@
 //! What a plan says about the balloons and the memory limits of containers beside its changes: which guests are read every second,
 //! which shrinks must stop, and which files must follow.
 //!
-//! The agent sets these sizes without `qm` or `pct`. Reclaimed memory leaves no trace in the file. A lasting size, such as one above
-//! the configured size or one of `shrink: always`, is written there as soon as nothing blocks a command. The file of a
+//! The agent sets these sizes without `qm` or `pct`. Reclaimed memory leaves no trace in the file. A VM with a ceiling gets a lasting size,
+//! such as one above the configured size or one of `shrink: always`, written there as soon as nothing blocks a command. The file of a
 //! container gets its size with each scale-up, so it lags only if it could not be written then.
 
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::guest::absence::is_killed_first;
 use crate::guest::live::{check_growth, known_configured_size, memory_method, needs_more};
 use crate::guest::methods::{UsableMethod, usable_method};
 use crate::guest::proposal::Proposal;
-use crate::learned::{Learned, ResourceLearned, size_at_start, size_for_file};
+use crate::learned::{Learned, ResourceLearned, has_ceiling, size_at_start, size_for_file};
 use crate::tuning::{AT_REST, REPEATS_TARGET};
 
 /// The part of the plan for the guests with these `proposals` and `changes`. `node` is `None` if its memory is unknown.
@@ -91,7 +91,7 @@ pub(crate) fn live_sizes(
             let is_moved = (!own.is_empty() || state.balloon.set_by() == SetBy::Agent)
                 && !guest.only_plugs(&own)
                 || guest.awaits_shares();
-            (is_live && is_moved && !is_edited).then_some(FileUpdate::StopAutoBallooning)
+            (is_live && is_moved && !is_edited).then(|| guest.end_of_auto_ballooning())
         } else {
             guest
                 .file_update()
@@ -108,6 +108,7 @@ pub(crate) fn live_sizes(
                 .configured_options
                 .balloon
                 .unwrap_or(vm.memory.configured),
+            FileUpdate::DeleteMinimum => vm.memory.configured,
             FileUpdate::StopAutoBallooning | FileUpdate::RestoreVcpus => size_at_start(vm),
         };
         learned
@@ -130,7 +131,8 @@ pub(crate) fn live_sizes(
     let stopped = proposals.iter().filter(|p| p.restores_vcpus);
     all.file_updates
         .extend(stopped.map(|p| (p.verdict.vm, FileUpdate::RestoreVcpus)));
-    let mut at_stop = returns_at_stop(proposals, node.map_or(Size::ZERO, NodeMemory::spare));
+    let spare = node.map_or(Size::ZERO, |node| node.spare_without_growth(proposals));
+    let mut at_stop = returns_at_stop(proposals, spare);
     at_stop.retain(|change| all.live_size(change).is_some_and(|live| !live.is_lasting));
     at_stop.extend(proposals.iter().filter_map(shrink_at_stop));
     Reclaimed { at_stop, ..all }
@@ -227,6 +229,17 @@ impl Guest<'_> {
         self.proposal.may_plug && self.vm.memory.auto_ballooning().can_lower()
     }
 
+    /// The update that takes the balloon away from pvestatd.
+    fn end_of_auto_ballooning(&self) -> FileUpdate {
+        let vm = self.vm;
+        let is_pending = vm.pending.iter().any(|option| option == "balloon");
+        if vm.configured_options.auto_ballooning().can_lower() && !is_pending {
+            FileUpdate::DeleteMinimum
+        } else {
+            FileUpdate::StopAutoBallooning
+        }
+    }
+
     /// The size of a grown VM whose balloon somebody else has inflated. Setting that size again empties the balloon, and unplugs as much.
     fn size_without_balloon(&self, now: Moment) -> Option<LiveSize> {
         let (vm, memory) = (self.vm, &self.vm.memory);
@@ -270,7 +283,7 @@ impl Guest<'_> {
         let memory = &vm.memory;
         let options = &vm.configured_options;
         let size = size_for_file(vm, method.position.to_mib());
-        let in_file = size_for_file(vm, size_at_start(vm));
+        let in_file = size_at_start(vm).min(size_for_file(vm, size_at_start(vm)));
         let present = FileUpdate::Size(method.method, size);
         let is_within = method.allocation - memory.plugged_growth().into() <= self.configured;
         // DIMMs add to the size of a VM without a change of its balloon.
@@ -290,18 +303,24 @@ impl Guest<'_> {
         let rests_at_configured = proposal
             .resting_size
             .is_some_and(|size| size + method.grain() > self.configured);
-        // With `shares: 0`, the configured `balloon` of an auto-ballooned VM is a size from which only the agent would raise it.
-        let keeps_all = proposal
-            .verdict
-            .min
-            .is_some_and(|min| Size::from(min) >= self.configured);
-        let would_boot_small =
-            (proposal.has_opted_out || keeps_all) && options.auto_ballooning().can_lower();
-        if is_within && rests_at_configured && has_own_ceiling && !would_boot_small {
-            let is_pending =
-                |option: &String| ["memory", "balloon", "shares"].contains(&option.as_str());
+        let is_pending =
+            |option: &String| ["memory", "balloon", "shares"].contains(&option.as_str());
+        let has_pending = vm.pending.iter().any(is_pending);
+        if !has_ceiling(vm) && (has_own_ceiling || method.position < options.memory.into()) {
+            // Under `shares: 0`, a copy of the VM would stay at this `balloon`.
+            let boots_small = in_file < options.memory.min(memory.configured);
+            if !boots_small || has_pending {
+                return None;
+            }
+            return Some(if options.auto_ballooning().can_lower() {
+                FileUpdate::DeleteMinimum
+            } else {
+                FileUpdate::RestoreBalloon
+            });
+        }
+        if is_within && rests_at_configured && has_own_ceiling {
             let is_restored = memory.balloon.configured == options.balloon;
-            if proposal.is_automatic && !vm.pending.iter().any(is_pending) {
+            if proposal.is_automatic && !has_pending {
                 return (!is_restored).then_some(FileUpdate::RestoreBalloon);
             }
             if is_restored || in_file <= size {
@@ -330,11 +349,11 @@ fn shrink_at_stop(proposal: &Proposal) -> Option<Change> {
 }
 
 /// Divides all `spare` memory among the guests below their configured size. A free buffer is useless once the agent has
-/// stopped.
+/// stopped. Growth counts as spare, because the node's OOM killer ends a grown guest first.
 fn returns_at_stop(proposals: &[Proposal], spare: Size) -> Vec<Change> {
     let reduced = proposals
         .iter()
-        .filter(|p| p.verdict.resource == Resource::Memory && p.target.is_none());
+        .filter(|p| p.verdict.resource == Resource::Memory && p.allocation_delta() <= Size::ZERO);
     let reduced = reduced.filter_map(|p| {
         let adjustment = p.adjustment.as_ref()?;
         Some((

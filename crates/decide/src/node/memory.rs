@@ -46,6 +46,16 @@ pub(crate) struct NodeMemory {
     /// The counted memory for which the agent reclaims nothing, because a reading is doubtful, `memory_overcommit` allows it, or
     /// untouched memory covers it.
     tolerated: Size,
+    /// The part of that memory which untouched memory covers.
+    covered: Size,
+    /// The memory that the node would lack beyond its slack, if no guest had more than its configured size.
+    lack_without_growth: Size,
+    /// The memory above the reserve that is available while the node is at pvestatd's target, and whether pvestatd then shrinks a VM
+    /// that gives no memory for growth.
+    at_pvestatd_target: Size,
+    pub(super) protects_auto_ballooned: bool,
+    has_waiting_need: bool,
+    pub(super) is_paused: bool,
     /// The amount by which the configured sizes exceed the node, if it is within [`Self::slack`]. They then count as fitting.
     rounding: Size,
     /// The memory that unmanaged VMs, and Windows at its next boot, can take without asking.
@@ -71,7 +81,7 @@ pub(crate) struct NodeMemory {
     peaks: BTreeMap<VmId, Mib>,
     stopped: BTreeMap<VmId, Mib>,
     boots: BTreeMap<VmId, LastBoot>,
-    has_unmanaged_vms: bool,
+    has_vms_without_range: bool,
     failed_plugs: BTreeMap<VmId, FailedPlug>,
     /// The reason why `untouched` is incomplete.
     pub(crate) unknown: Option<Missing>,
@@ -232,6 +242,12 @@ impl NodeMemory {
             available: terms.above_reserve - terms.managed.growing,
             free: terms.free(),
             tolerated: terms.tolerated(),
+            covered: terms.covered(),
+            lack_without_growth: terms.lack_without_growth(),
+            at_pvestatd_target: terms.at_pvestatd_target(),
+            protects_auto_ballooned: terms.auto_ballooned().is_some(),
+            has_waiting_need: learned.has_waiting_need(now),
+            is_paused: snapshot.cluster.pause.is_some(),
             rounding: terms.rounding(),
             of_others: terms.of_others(),
             of_windows: terms.of_windows,
@@ -245,7 +261,7 @@ impl NodeMemory {
             peaks: peaks(snapshot, learned),
             stopped: stopped(snapshot, learned),
             boots: boots(snapshot, learned),
-            has_unmanaged_vms: !snapshot.host.demand.sizes.is_empty(),
+            has_vms_without_range: !snapshot.host.demand.sizes.is_empty(),
             failed_plugs: failed_plugs(snapshot, learned, now),
             expected_rise: learned.node_usage.ahead().max(terms.rise_of_starts()),
             just_stopped: learned.stops.record(&terms.sizes, now),
@@ -294,7 +310,51 @@ impl NodeMemory {
             claims_used_memory: self.requested == Size::ZERO
                 && self.cause != ReclaimCause::Swapping,
             is_running_out: self.available < self.expected_rise,
+            has_waiting_need: self.has_waiting_need,
+            sizes_fit: self.sizes_fit(),
+            has_growth: self.growth.in_use > Size::ZERO,
             pvestatd_share: self.pvestatd_share,
+        }
+    }
+
+    /// Whether the node has the configured sizes of all its running guests.
+    pub(crate) fn sizes_fit(&self) -> bool {
+        self.lack_without_growth <= Size::ZERO
+    }
+
+    /// Adds which of the managed VMs give no memory for growth.
+    pub(super) fn note_ranges(&mut self, proposals: &[&mut Proposal]) {
+        let mut without_range = proposals.iter().filter(|p| !p.has_range);
+        self.has_vms_without_range |= without_range.clone().any(|p| p.least_size.is_some());
+        self.protects_auto_ballooned |= without_range.any(|p| p.is_auto_ballooned);
+    }
+
+    /// The memory above the reserve that growth leaves free, so that pvestatd shrinks no VM for it.
+    pub(super) fn for_auto_ballooned(&self) -> Size {
+        if self.protects_auto_ballooned {
+            self.at_pvestatd_target.max(Size::ZERO)
+        } else {
+            Size::ZERO
+        }
+    }
+
+    /// The memory that is free for the guests, and the buffer, if none of these `proposals` had growth.
+    pub(super) fn without_growth(&self, proposals: &[&mut Proposal]) -> (Size, Size) {
+        let growth: Size = proposals.iter().map(|p| p.planned_growth()).sum();
+        let buffer = if self.cause == ReclaimCause::Swapping {
+            self.buffer
+        } else {
+            self.buffer.min(self.lack_without_growth)
+        };
+        (self.free_after_shrinks() - self.covered + growth, buffer)
+    }
+
+    /// The memory that the agent could return if none of these `proposals` had growth.
+    pub(super) fn spare_without_growth(&self, proposals: &[Proposal]) -> Size {
+        if self.sizes_fit() && self.unknown.is_none() {
+            Size::INFINITE
+        } else {
+            self.spare() + proposals.iter().map(Proposal::planned_growth).sum()
         }
     }
 
@@ -322,7 +382,7 @@ impl NodeMemory {
                 stopped: self.stopped,
                 boots: self.boots,
                 short_ranges,
-                has_unmanaged_vms: self.has_unmanaged_vms,
+                has_vms_without_range: self.has_vms_without_range,
                 failed_plugs: self.failed_plugs,
             }),
             Err,
@@ -334,7 +394,11 @@ impl NodeMemory {
         let free = (self.free - self.of_others + self.overcommit).min(self.available);
         // A VM that has only just stopped may be in a power cycle.
         let kept = self.buffer + self.set_aside + owed + self.just_stopped.into();
-        (free - kept).min(free).min(self.under_limits)
+        let below_target = self.growth.unclaimed - self.for_auto_ballooned();
+        (free - kept)
+            .min(free)
+            .min(self.under_limits)
+            .min(below_target)
     }
 
     /// The free memory for page caches above the configured size.
@@ -371,7 +435,11 @@ impl NodeMemory {
         proposals: &[&mut Proposal],
         owed: Size,
     ) -> Size {
-        let kept = self.buffer.max(self.usual_buffer) + owed + self.just_stopped.into();
+        let buffer = self
+            .buffer
+            .max(self.usual_buffer)
+            .max(self.for_auto_ballooned());
+        let kept = buffer + owed + self.just_stopped.into();
         let growth = Growth {
             unclaimed: self.growth.unclaimed + self.being_freed - kept,
             ..self.growth
@@ -379,9 +447,17 @@ impl NodeMemory {
         growth.left(priority, proposals)
     }
 
+    /// The part of that memory which is free now. It includes the buffer, which the balloons then free again.
+    pub(crate) fn for_growth_now(&self, owed: Size) -> Size {
+        let above_target = (self.for_auto_ballooned() - self.usual_buffer).max(Size::ZERO);
+        self.growth.unclaimed - above_target - owed - self.just_stopped.into()
+    }
+
     /// Adds a scale-up that was handed out for such a demand.
     pub(crate) fn add_growth(&mut self, amount: Size) {
-        self.tolerated += self.growth.add(amount);
+        let covered = self.growth.add(amount);
+        self.covered += covered;
+        self.tolerated += covered;
     }
 
     /// Why the node is low on memory, if it has `refused` this much to guests.

@@ -8,6 +8,8 @@
 //!    use, configured sizes, and last the rest of what guests have above those. This gives each guest a target size.
 //! 3. **Move.** If too little is free, guests above their target size shrink. If more is free, guests below it grow.
 //!
+//! A VM without a range for its memory keeps what it would have if no guest had grown, which a first division finds.
+//!
 //! A node on which the configured sizes fit needs no buffer, so all its guests keep those sizes. The target sizes do not
 //! depend on who has the memory now, so under a constant load they change only when an old peak expires.
 //!
@@ -22,7 +24,7 @@ use super::balance::{self, GuestTarget};
 use super::capacity::Capacity;
 use super::division::Division;
 use super::memory::NodeMemory;
-use super::surplus;
+use super::{growth, surplus};
 use crate::guest::adjustment::{GrowReason, worthwhile};
 use crate::guest::proposal::{self, Proposal};
 use crate::guest::request::{Demand, Request};
@@ -31,7 +33,11 @@ use crate::tuning::KEPT_FROM_GROWTH;
 /// The uses of memory, in the order in which they are served. The present need of each guest comes before all of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
-    /// The needs that the node has refused, and half of the buffer.
+    /// The needs that the node has refused.
+    Need,
+    /// The peaks of the last minutes.
+    Recent,
+    /// Half of the buffer.
     Urgent,
     /// The peaks of the last hours, with headroom.
     Peak,
@@ -53,6 +59,10 @@ enum Rank {
 enum Purpose {
     /// Memory in use above the configured size, within [the bound](super::growth).
     Growth,
+    /// The peaks of a VM with a range, while there is such growth.
+    Peak,
+    /// See [`NodeMemory::for_auto_ballooned`].
+    AutoBallooned,
     /// The configured size of a guest whose page cache was too small.
     Cache,
 
@@ -64,9 +74,14 @@ enum Purpose {
 
 /// Applies the rule to the `proposals` for memory.
 pub(crate) fn apply(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
+    memory.note_ranges(proposals);
     let available = memory.available;
     grant(proposals, memory);
-    surplus::reclaim(proposals, memory, available - memory.available);
+    let granted = available - memory.available;
+    surplus::reclaim(proposals, memory, granted);
+    let is_short = proposals.iter().any(|p| p.refused.is_some())
+        || granted > Size::ZERO && memory.for_extra(Size::ZERO) < Size::ZERO;
+    growth::return_unused(proposals, memory, is_short);
 
     let refused = refused_below_configured_size(proposals);
     let needs = proposals.iter().filter_map(|p| p.refused);
@@ -74,26 +89,47 @@ pub(crate) fn apply(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
         .filter(|request| request.demand == Demand::Need)
         .map(|request| request.extra)
         .sum();
-    let mut kept_free = vec![
-        (Rank::Urgent, needs + memory.buffer * 0.5),
-        (Rank::Peak, refused - needs),
-        (Rank::Buffer, memory.buffer * 0.5),
-        (Rank::SetAside, memory.set_aside),
-    ];
+    let for_configured = |buffer: Size| {
+        vec![
+            (Rank::Need, needs),
+            (Rank::Urgent, buffer * 0.5),
+            (Rank::Peak, refused - needs),
+            (Rank::Buffer, buffer * 0.5),
+        ]
+    };
+    let mut kept_free = for_configured(memory.buffer);
     let awaited = awaited_growth(proposals, memory);
     let for_growth: Size = awaited.iter().map(|(_, amount)| *amount).sum();
     kept_free.extend(awaited);
     let has_growth = memory.growth.in_use + for_growth > Size::ZERO;
+    let mut set_aside = memory.set_aside;
+    if has_growth {
+        let amount = (memory.for_auto_ballooned() - memory.buffer).max(Size::ZERO);
+        kept_free.push((
+            Rank::Priority(
+                Reverse(lowest_with_growth(proposals)),
+                Purpose::AutoBallooned,
+            ),
+            amount,
+        ));
+        set_aside = (set_aside - amount).max(Size::ZERO);
+    }
+    kept_free.push((Rank::SetAside, set_aside));
     let within_bound = has_growth.then_some(memory.growth.within_bound);
-    let free = memory.free_after_shrinks() + balance::planned_shrinks(proposals);
+    let planned = balance::planned_shrinks(proposals);
+    let free = memory.free_after_shrinks() + planned;
+    let (free_without_growth, buffer) = memory.without_growth(proposals);
     let mut guests = balance::targets(proposals);
-    let division = divide(&mut guests, free, &kept_free, within_bound);
+    let without_growth =
+        (!memory.sizes_fit()).then(|| (free_without_growth + planned, for_configured(buffer)));
+    let floors = floors(&guests, without_growth);
+    let division = divide(&mut guests, &floors, free, &kept_free, within_bound);
     let kept = division.share_of(&kept_free);
     let spare = memory.spare() - kept;
 
     // A guest that has opted out gets the memory that is set aside. Other guests are to free it again, but their excess can be too
     // small to be worth a change, so the guest could wait for ever.
-    let set_aside = division.share_of(&[(Rank::SetAside, memory.set_aside)]);
+    let set_aside = division.share_of(&[(Rank::SetAside, set_aside)]);
     let mut given = balance::hand_out_spare(&mut guests, spare + set_aside, |guest| {
         guest.proposal.has_opted_out
     });
@@ -122,7 +158,9 @@ pub(crate) fn apply(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
         memory.slack()
     };
     if lacks + owed > tolerated {
-        let cause = if lacks > tolerated {
+        let cause = if memory.is_paused {
+            ReclaimCause::Pause
+        } else if lacks > tolerated {
             memory.cause(refused + for_growth + memory.growth.in_use)
         } else {
             ReclaimCause::FairShare
@@ -149,70 +187,161 @@ fn awaited_growth(proposals: &[&mut Proposal], memory: &NodeMemory) -> Vec<(Rank
     refused.map(part).collect()
 }
 
+/// The lowest priority of the guests that have growth, or wait for it.
+fn lowest_with_growth(proposals: &[&mut Proposal]) -> u32 {
+    let waits = |p: &Proposal| p.refused.is_some_and(|it| it.demand == Demand::Growth);
+    let grown = proposals
+        .iter()
+        .filter(|p| p.planned_growth() > Size::ZERO || waits(p));
+    grown.map(|p| p.priority).min().unwrap_or_default()
+}
+
+/// The size that each of the `guests` keeps for want of a range: what it would have if no guest had grown. On an overcommitted node,
+/// `without_growth` has the memory that would be free then, and the uses for it.
+fn floors(
+    guests: &[GuestTarget<'_>],
+    without_growth: Option<(Size, Vec<(Rank, Size)>)>,
+) -> Vec<Size> {
+    let claims = Vec::from_iter(guests.iter().map(|guest| {
+        let configured = guest.adjustment.configured_share();
+        let claim = Claim::of(guest, Size::ZERO, None);
+        (
+            guest.current.min(guest.adjustment.configured),
+            claim.up_to(configured),
+        )
+    }));
+    let division = match without_growth {
+        Some((free, kept_free)) => Claim::divide(&claims, free, &kept_free),
+        None => Claim::divide(&claims, Size::INFINITE, &[]),
+    };
+    let floor = |(guest, (_, claim)): (&GuestTarget<'_>, &(Size, Claim))| {
+        if guest.proposal.has_range {
+            Size::ZERO
+        } else {
+            claim.size(division)
+        }
+    };
+    guests.iter().zip(&claims).map(floor).collect()
+}
+
 /// Sets the target sizes of the `guests` by dividing their memory plus the `free` memory by rank. `kept_free` competes in
 /// the same division. `within_bound` is the fraction of the growth that goes before idle memory, if there is any growth.
 fn divide(
     guests: &mut [GuestTarget<'_>],
+    floors: &[Size],
     free: Size,
     kept_free: &[(Rank, Size)],
     within_bound: Option<f64>,
 ) -> Division<Rank> {
-    let parts = Vec::from_iter(guests.iter().map(|guest| parts(guest, within_bound)));
-    let above_need = guests
-        .iter()
-        .zip(&parts)
-        .map(|(guest, (need, _))| guest.current - *need);
-    let all = parts.iter().flat_map(|(_, parts)| parts).chain(kept_free);
-    let division = Division::new(free + above_need.sum(), all.copied());
-    for (guest, (need, parts)) in guests.iter_mut().zip(&parts) {
-        guest.target = *need + division.share_of(parts);
-        guest.least = *need + division.whole_ranks().share_of(parts);
+    let claims = Vec::from_iter(
+        guests
+            .iter()
+            .zip(floors)
+            .map(|(guest, floor)| (guest.current, Claim::of(guest, *floor, within_bound))),
+    );
+    let division = Claim::divide(&claims, free, kept_free);
+    for (guest, (_, claim)) in guests.iter_mut().zip(&claims) {
+        guest.target = claim.size(division);
+        guest.least = claim.size(division.whole_ranks());
     }
     division
 }
 
-/// The size that `guest` keeps in any case, and the further memory that it asks for with each rank.
-fn parts(guest: &GuestTarget<'_>, within_bound: Option<f64>) -> (Size, [(Rank, Size); 6]) {
-    let adjustment = &guest.adjustment;
-    let rank = |purpose| Rank::Priority(Reverse(guest.proposal.priority), purpose);
-    let configured = adjustment
-        .pvestatd_size
-        .unwrap_or(Size::INFINITE)
-        .min(adjustment.configured);
-    let rank_of_configured = if adjustment.is_filled_at_boot {
-        Rank::Windows
-    } else if adjustment.uses_cache {
-        rank(Purpose::Cache)
-    } else {
-        rank(Purpose::Configured)
-    };
-    let half = within_bound.map_or(Size::ZERO, |_| adjustment.configured * KEPT_FROM_GROWTH);
-    let growth = (adjustment.in_use.min(guest.current) - adjustment.configured).max(Size::ZERO)
-        * within_bound.unwrap_or(0.0);
-    let with_growth = if growth > Size::ZERO {
-        adjustment.configured + growth
-    } else {
-        Size::ZERO
-    };
-    let sizes = [
-        (Rank::Peak, adjustment.peak_size.min(adjustment.configured)),
-        (Rank::Half.min(rank_of_configured), half.min(configured)),
-        (rank_of_configured, configured),
-        (rank(Purpose::Growth), with_growth),
-        (rank(Purpose::AboveConfigured), adjustment.in_use),
-        (Rank::Idle(Reverse(guest.proposal.priority)), Size::INFINITE),
-    ];
-    let (need, most) = (
-        adjustment.least.min(guest.current),
-        adjustment.resting_size.max(guest.current),
-    );
-    let mut below = need;
-    let part = |(rank, size): (Rank, Size)| {
-        let amount = (size.min(most) - below).max(Size::ZERO);
-        below += amount;
-        (rank, amount)
-    };
-    (need, sizes.map(part))
+/// What a guest asks of the division.
+struct Claim {
+    /// The size that the guest keeps in any case.
+    least: Size,
+    /// The further memory that it asks for with each rank.
+    parts: [(Rank, Size); 8],
+}
+
+impl Claim {
+    /// The claim of a `guest` from which nothing is taken below `floor`.
+    fn of(guest: &GuestTarget<'_>, floor: Size, within_bound: Option<f64>) -> Self {
+        let adjustment = &guest.adjustment;
+        let priority = Reverse(guest.proposal.priority);
+        let rank = |purpose| Rank::Priority(priority, purpose);
+        let configured = adjustment.configured_share();
+        let rank_of_configured = if adjustment.is_filled_at_boot {
+            Rank::Windows
+        } else if adjustment.uses_cache {
+            rank(Purpose::Cache)
+        } else {
+            rank(Purpose::Configured)
+        };
+        let recent = adjustment.in_use.min(adjustment.configured);
+        let peak = adjustment.peak_size.min(adjustment.configured);
+        let gives =
+            within_bound.is_some() && guest.proposal.has_range && !adjustment.is_filled_at_boot;
+        let below_configured = if gives {
+            let half = (adjustment.configured * KEPT_FROM_GROWTH).min(configured);
+            [
+                (Rank::Recent, recent.min(half)),
+                (Rank::Peak, peak.min(half)),
+                (Rank::Half, half),
+                (rank(Purpose::Peak), peak),
+            ]
+        } else {
+            [
+                (Rank::Recent, recent),
+                (Rank::Peak, peak),
+                (Rank::Peak, floor),
+                (Rank::Peak, Size::ZERO),
+            ]
+        };
+        let growth = (adjustment.keeps.min(guest.current) - adjustment.configured).max(Size::ZERO)
+            * within_bound.unwrap_or(0.0);
+        let with_growth = if growth > Size::ZERO {
+            adjustment.configured + growth
+        } else {
+            Size::ZERO
+        };
+        let [first, second, third, fourth] = below_configured;
+        let sizes = [
+            first,
+            second,
+            third,
+            fourth,
+            (rank_of_configured, configured),
+            (rank(Purpose::Growth), with_growth),
+            (rank(Purpose::AboveConfigured), adjustment.in_use),
+            (Rank::Idle(priority), Size::INFINITE),
+        ];
+        let least = adjustment.least.max(floor).min(guest.current);
+        let most = adjustment.resting_size.max(guest.current);
+        let mut below = least;
+        let part = |(rank, size): (Rank, Size)| {
+            let amount = (size.min(most) - below).max(Size::ZERO);
+            below += amount;
+            (rank, amount)
+        };
+        Self {
+            least,
+            parts: sizes.map(part),
+        }
+    }
+
+    /// The part of the claim that is below `size`.
+    fn up_to(mut self, size: Size) -> Self {
+        self.least = self.least.min(size);
+        let mut left = size - self.least;
+        for (_, amount) in &mut self.parts {
+            *amount = (*amount).min(left);
+            left -= *amount;
+        }
+        self
+    }
+
+    /// Divides the `free` memory and the memory of the guests, each with its size and its claim, among them and `kept_free`.
+    fn divide(guests: &[(Size, Self)], free: Size, kept_free: &[(Rank, Size)]) -> Division<Rank> {
+        let above_least = guests.iter().map(|(size, claim)| *size - claim.least);
+        let parts = guests.iter().flat_map(|(_, claim)| &claim.parts);
+        Division::new(free + above_least.sum(), parts.chain(kept_free).copied())
+    }
+
+    fn size(&self, division: Division<Rank>) -> Size {
+        self.least + division.share_of(&self.parts)
+    }
 }
 
 /// Whether `guest` is so far below its target size that the agent reclaims memory from others for it.
@@ -278,7 +407,9 @@ pub(crate) fn capacity_for(
         Demand::Announced => (memory.uncommitted(), memory.untouched),
         Demand::Growth => {
             let (uncommitted, committed) = capacity_for(Demand::Extra, priority, proposals, memory);
-            let idle = memory.for_growth(priority, proposals, deflatable(proposals));
+            let owed = deflatable(proposals);
+            let idle =
+                (memory.for_growth(priority, proposals, owed)).min(memory.for_growth_now(owed));
             if idle >= memory.available {
                 (memory.available, Size::ZERO)
             } else {
@@ -288,7 +419,9 @@ pub(crate) fn capacity_for(
         Demand::Extra => {
             let equal_or_higher = proposals.iter().filter(|p| p.priority >= priority);
             let reclaimed: Size = equal_or_higher.map(|p| p.reclaimed).sum();
-            let lower = proposals.iter().filter(|p| p.priority < priority);
+            let lower = proposals
+                .iter()
+                .filter(|p| p.priority < priority && p.has_range);
             let idle: Size = lower
                 .filter_map(|p| Some(p.adjustment.as_ref()?.idle()))
                 .sum();

@@ -14,3 +14,4 @@ pub(crate) mod memory;
 pub(crate) mod memory_rule;
 pub(crate) mod overcommit;
 mod surplus;
+pub(crate) mod vcpus_for_memory;

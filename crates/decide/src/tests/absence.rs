@@ -28,7 +28,7 @@ fn a_pause_and_a_stop_take_back_the_growth_that_a_guest_does_not_use() {
         pause(&mut harness);
         let changes = run(&mut harness, 101, steady(need, 600));
         assert_eq!(changes, at_stop);
-        assert!(matches!(&changes[..], [change] if change.begins_pause()));
+        assert!(matches!(&changes[..], [change] if change.ignores_pause()));
         assert_eq!(size(&mut harness, 101), keeps);
     }
 }

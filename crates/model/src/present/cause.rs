@@ -12,6 +12,7 @@ impl fmt::Display for GrowthLimit {
         match self {
             Self::Maximum(max) => write!(f, "the maximum of {max}"),
             Self::Ceiling(ceiling) => write!(f, "the ceiling of {ceiling}"),
+            Self::Memory(memory) => write!(f, "the {memory} of memory that it can count on"),
             Self::Node => f.write_str("the node's free capacity"),
             Self::Text(text) => f.write_str(text),
         }
@@ -29,6 +30,7 @@ impl fmt::Display for ReclaimCause {
             Self::Arc => "the ZFS ARC has little memory left",
             Self::AutoBallooning => "Proxmox VE would shrink an auto-ballooned VM otherwise",
             Self::CpuOvercommit => "another VM waits for vCPUs at host.cpu_overcommit",
+            Self::Pause => "the node is low on memory, and growth leaves also during a pause",
         })
     }
 }

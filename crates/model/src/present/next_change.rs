@@ -139,6 +139,7 @@ impl Reason {
                     "{wanted} are free on the node, or the node has had free capacity for 5 minutes"
                 )
             }
+            Self::VcpusFollowMemory { .. } => format!("the {guest} can count on more memory, or has no `memory.max`"),
             Self::NoFailoverFit { .. } => {
                 format!(
                     "another node has more {resource} free, or `host.failover_fit` no longer requires that"

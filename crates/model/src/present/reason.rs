@@ -77,9 +77,7 @@ impl Reason {
             Self::NeedsMore { need } => format!("needs {need}"),
             Self::NeedRises { need, per_second } => format!("needs {need}, and {per_second} more each second"),
             Self::UnusedAfterRise => "has not used the memory that it got ahead of a rise".to_owned(),
-            Self::UnusedGrowth => {
-                "does not use this memory above its configured size, which a paused or stopped agent cannot take back".to_owned()
-            }
+            Self::UnusedGrowth => "does not use this memory above its configured size".to_owned(),
             Self::UnusedCache { was_in_vain: true } => {
                 "the larger page cache has not lowered the reads from the guest's disks".to_owned()
             }
@@ -264,6 +262,9 @@ impl Reason {
                 "the node had too little free {resource} recently; the {guest} waits until {wanted} are free (now {free}{})",
                 committed_suffix(committed)
             ),
+            Self::VcpusFollowMemory { memory } => {
+                format!("vCPUs grow only by the same factor as the memory, which can count on {memory}")
+            }
             Self::NoFailoverFit { most, node } => {
                 format!("no other node could run the {guest} at a larger size: {node} has capacity for {most}")
             }
@@ -367,6 +368,7 @@ impl Reason {
             }
             Self::HostFull { .. } | Self::MemoryNodesFull { .. } => (Tone::Stuck, "node is full"),
             Self::WaitsForCapacity { .. } => (Tone::Waits, "node was full"),
+            Self::VcpusFollowMemory { .. } => (Tone::Waits, "memory limit"),
             Self::NoFailoverFit { .. } => (Tone::Waits, "failover limit"),
             Self::Unmeasured { .. } => (Tone::Stuck, "not measured"),
             // A missing method is ordinary. Where it matters, the guest has a problem.

@@ -72,10 +72,10 @@ impl ScalingRange {
             ),
             Gap::NodeLacksMemory {
                 most,
-                has_unmanaged_vms,
+                has_vms_without_range,
             } => {
-                let step = if *has_unmanaged_vms {
-                    "Run `vm-autoscale manage --all`, so that the agent can reclaim from the other VMs, or migrate a VM"
+                let step = if *has_vms_without_range {
+                    "Run `vm-autoscale manage --all --min-memory 50%`, so that the other VMs share their idle memory, or migrate a VM"
                 } else {
                     "Migrate a VM, give one a smaller size, or raise the limits under `host`"
                 };
@@ -84,6 +84,10 @@ impl ScalingRange {
                     "{resource} can count on {most} of the {max} that you allow, because the node has no more to spare. {step}."
                 )
             }
+            Gap::FollowsMemory { memory } => format!(
+                "{reach}: vCPUs grow only by the same factor as the memory, which can count on {}.",
+                Resource::Memory.amount(*memory)
+            ),
             Gap::NotAutomatic => format!(
                 "{resource} changes only when you run `vm-autoscale apply {vm}`: the mode is not auto."
             ),

@@ -83,6 +83,7 @@ impl Default for VmSettings {
             relative: crate::RelativeLimits::default(),
             ambiguous: crate::AmbiguousLimits::default(),
             guest_agent: GuestAgentUse::Auto,
+            chosen: crate::Chosen::ByTag,
             has_own_cpu_max: false,
             prepare: false,
             watch_first: Duration::from_secs(3600),

@@ -28,7 +28,8 @@ impl Shrink {
 
 impl VmSettings {
     /// Whether `resource` goes below the configured size also on a node with free capacity. With `auto`, it does for a guest that is
-    /// billed, or has a budget, a minimum below its `configured` size or another policy than `adaptive`, also in a window of its schedule.
+    /// billed, or has a budget, another policy than `adaptive`, or both a minimum below its `configured` size and a maximum for one resource.
+    /// The windows of its schedule count too. A minimum alone is only a floor.
     ///
     /// The settings must be the admin's, without the limits of users.
     pub fn shrinks_always(
@@ -57,7 +58,7 @@ impl VmSettings {
 
     fn is_sized_by_admin(&self, configured: &ConfiguredOptions) -> bool {
         let is_other = |policy| policy != PolicyKind::Adaptive;
-        self.has_minimum_below(configured)
+        self.has_range_below(configured)
             || is_other(self.policy)
             || self
                 .schedule
@@ -65,11 +66,13 @@ impl VmSettings {
                 .any(|window| window.sets.policy.is_some_and(is_other))
     }
 
-    fn has_minimum_below(&self, configured: &ConfiguredOptions) -> bool {
+    fn has_range_below(&self, configured: &ConfiguredOptions) -> bool {
         if !self.has_minimum() {
             return false;
         }
         let (own, plain) = (self.for_guest(configured), configured.unprepared());
+        let has_maximum = |resource| own.maximum(resource, configured).is_some();
+        let is_cpu_below = |min| plain.cpu_size().is_none_or(|size| min < size);
         let in_windows = own
             .schedule
             .iter()
@@ -77,8 +80,9 @@ impl VmSettings {
         in_windows
             .chain([(own.cpu.min, own.memory.min)])
             .any(|(cpu, memory)| {
-                cpu.is_some_and(|min| plain.cpu_size().is_none_or(|size| min < size))
+                cpu.is_some_and(is_cpu_below) && has_maximum(Resource::Cpu)
                     || memory.is_some_and(|min| min < plain.most_memory())
+                        && has_maximum(Resource::Memory)
             })
     }
 

@@ -72,7 +72,7 @@ fn loaded(name: &str) -> ValidConfig<notify::Settings> {
 
 fn vm(settings: &Settings, id: u32) -> &VmSettings {
     match settings.selection(&Candidate::new(VmId::try_from(id).unwrap(), &[])) {
-        Selection::Managed(vm) => vm,
+        Selection::Managed(vm) => &vm,
         other => panic!("VM {id}: {other:?}"),
     }
 }

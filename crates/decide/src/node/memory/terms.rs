@@ -207,7 +207,7 @@ impl<'a> Terms<'a> {
     }
 
     /// The part of the growth, and of the buffer for it, for which nothing is reclaimed yet.
-    fn covered(&self) -> Size {
+    pub(super) fn covered(&self) -> Size {
         let growth = self.growth_in_use();
         (growth + self.buffer().min(growth)).min(self.cover().max(Size::ZERO))
     }
@@ -249,6 +249,10 @@ impl<'a> Terms<'a> {
     /// The part of that lack which is too large to tolerate; zero or less if the configured sizes count as fitting.
     fn lack_beyond_slack(&self) -> Size {
         self.lack() - self.usual_buffer() * SLACK
+    }
+
+    pub(super) fn lack_without_growth(&self) -> Size {
+        self.lack_beyond_slack() - self.growth_in_use()
     }
 
     pub(super) fn rounding(&self) -> Size {
@@ -301,7 +305,7 @@ impl<'a> Terms<'a> {
     }
 
     /// The unmanaged VMs whose balloons pvestatd moves, if there are any.
-    fn auto_ballooned(&self) -> Option<AutoBallooned> {
+    pub(super) fn auto_ballooned(&self) -> Option<AutoBallooned> {
         self.demand.auto_ballooned.filter(|others| others.vms > 0)
     }
 
@@ -310,11 +314,14 @@ impl<'a> Terms<'a> {
         self.used() + self.demand.arc.into() - others.target.share_of(self.total)
     }
 
-    /// The memory above the reserve that is available while the node is at pvestatd's target.
+    pub(super) fn at_pvestatd_target(&self) -> Size {
+        self.above_reserve + self.above_target(self.demand.auto_ballooned.unwrap_or_default())
+    }
+
+    /// The same if pvestatd moves the balloons of unmanaged VMs.
     fn for_pvestatd(&self) -> Size {
-        self.auto_ballooned().map_or(Size::ZERO, |others| {
-            self.above_reserve + self.above_target(others)
-        })
+        self.auto_ballooned()
+            .map_or(Size::ZERO, |_| self.at_pvestatd_target())
     }
 
     /// All VMs count with equal `shares` (AutoBalloon.pm: compute_alg1).

@@ -181,8 +181,8 @@ impl Executor {
                 FileUpdate::Size(method, size) => (method, size),
                 _ => (Method::Balloon, Mib::ZERO),
             };
-            let waits = self.is_recording(vm)
-                || update != FileUpdate::StopAutoBallooning && self.is_changing(vm);
+            let waits =
+                self.is_recording(vm) || !update.ends_auto_ballooning() && self.is_changing(vm);
             let is_busy = self.is_reserved(vm) || waits || self.unrecorded.contains_key(&vm);
             if !is_busy && self.slots.take(vm, false, span(now)) {
                 let (from, to) = (Amount::Memory(Mib::ZERO), Amount::Memory(size));
@@ -463,7 +463,7 @@ impl Executor {
             }
             Phase::Begun | Phase::Checks | Phase::TriesSoftLimit => {
                 let is_for_stopped = task.purpose == Purpose::Record(FileUpdate::RestoreVcpus);
-                let is_paused = world.has(Trouble::Pause) && !change.begins_pause();
+                let is_paused = world.has(Trouble::Pause) && !change.ignores_pause();
                 if is_paused || world.vm(id).runs() == is_for_stopped {
                     return Err(skipped(
                         "paused, or the guest has stopped or started".to_owned(),
@@ -471,11 +471,16 @@ impl Executor {
                 }
                 authorize(&world.files, &node(), change.vm, moment(now))
                     .map_err(|why| skipped(why.to_string()))?;
-                if is_for_stopped || task.purpose == Purpose::Record(FileUpdate::RestoreBalloon) {
-                    let restore = if is_for_stopped {
-                        OwnedConfig::restore_vcpus
-                    } else {
-                        OwnedConfig::restore_balloon
+                if let Purpose::Record(
+                    update @ (FileUpdate::RestoreVcpus
+                    | FileUpdate::RestoreBalloon
+                    | FileUpdate::DeleteMinimum),
+                ) = task.purpose
+                {
+                    let restore = match update {
+                        FileUpdate::RestoreVcpus => OwnedConfig::restore_vcpus,
+                        FileUpdate::RestoreBalloon => OwnedConfig::restore_balloon,
+                        _ => OwnedConfig::delete_minimum,
                     };
                     OwnedConfig::read(&world.files, &node(), change.vm)
                         .and_then(|guest| restore(&guest, &world.files, moment(now)))

@@ -407,7 +407,7 @@ fn outline(vm: &Vm<'_>, qemu: &Qemu, reports: bool, settings: &Settings) -> VmVi
         dimm_limits: super::DIMM_LIMITS,
     };
     let limits = Limits::widest(
-        settings.after_opt_in(&candidate(vm)).unwrap(),
+        &settings.after_opt_in(&candidate(vm)).unwrap(),
         &config.configured_options(),
     );
     let wish = TargetSize {
