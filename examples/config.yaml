@@ -28,7 +28,8 @@ select:
   trust_tags: any
   # VMs that are managed without such a tag: VMIDs, ranges, resource pools with the pools below them, names (* matches
   # any characters, ? matches one), and other tags. Everyone with the right to edit the options of a VM can also rename it.
-  # Default: none.
+  # Without a maximum or a preparation, a VM grows above its configured size only if it has its own VMID here, or a tag
+  # from above. Default: none.
   vms: [101, 200-299, pool:production, "name:web-*"]
   # Guests that neither the agent nor a command changes, in the same notation. The tag no-autoscale excludes a guest too.
   # Default: none.
@@ -101,12 +102,13 @@ profiles:
 
     # always       the guest goes below its configured size whenever it needs less
     # when_needed  only while the node is low on memory; the guest then gets its size back
-    # auto         always for a guest with prices, a budget, a "min" below its configured size or another policy than
-    #              adaptive; else when_needed
+    # auto         always for a guest with prices, a budget, another policy than adaptive, or both a "min" below its
+    #              configured size and a "max" for one resource; else when_needed
     shrink: auto
 
     # The time before the first shrink of a newly managed VM, 0s to 31 days. The VM can grow at once. A restart of the
-    # agent does not restart this time. After each start of the VM it applies again, for at most five minutes.
+    # agent does not restart this time. After each start of the VM it applies again, for at most five minutes. It
+    # does not hold for a VM with a "min" or "max" for memory while another guest has grown or waits for memory.
     watch_first: 1h
 
     # The time for which the agent keeps a value that an admin set by hand, 0s to 31 days: after an increase the VM does
@@ -234,11 +236,13 @@ profiles:
       min: 2
       # The maximum number of cores, 0.1 to 4096. Default: the VM's sockets x cores. A VM with more cores shrinks to the
       # maximum only as its need allows. Each minimum and maximum can also be a percentage of the configured size: 200%.
+      # With a higher maximum for memory too, vCPUs grow only by the factor that the memory can count on.
       max: 16
     memory:
       # The minimum memory. Default: a quarter of the VM's "memory", at least 1 GiB and at least the VM's "balloon".
       # For a container: a quarter, at least 256 MiB.
       # A guest with less than 1GiB keeps all of its memory.
+      # With a minimum or a maximum for memory, a VM shares its idle memory with guests that grow.
       min: 4GiB
       # The maximum memory. Default: the VM's "memory", plus all that its virtio-mem device holds. For more, such as 150%,
       # a VM needs `vm-autoscale prepare`.
@@ -280,7 +284,7 @@ host:
   # Unless you set it, a node below 32 GiB keeps only a sixteenth of its memory.
   reserve_memory: 2GiB
   # auto: a guest that needs more than its configured size gets free memory, and then the idle memory of managed Linux VMs
-  # of the same or a lower priority.
+  # that have a minimum or a maximum for memory, and the same or a lower priority.
   # Or the maximum ratio of the allocated memory of all VMs to the memory within max_memory and reserve_memory, such as
   # 1 or 1.5, or unlimited. Allocated memory counts also if the VM does not use it yet. Above 1, the node can run out of memory when
   # all VMs use their allocation: then you need swap, or similar VMs that share memory (KSM).

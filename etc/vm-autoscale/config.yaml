@@ -7,7 +7,7 @@
 # can reach, and shows each change.
 
 # A VM with this tag or in select.vms is managed, every other one is left alone. Without limits of your own, a VM never gets more than
-# its own configuration says (sockets x cores, memory).
+# its own configuration says (sockets x cores, memory). If only a pattern selects it, its vcpus and cpulimit stay too.
 select:
   tags: [autoscale]
 #  vms: [117]               # the guests that the agent may change
