@@ -268,6 +268,42 @@ mod tests {
     }
 
     #[test]
+    fn a_guest_that_is_chosen_in_a_group_keeps_its_size_unless_it_is_prepared() {
+        let mut settings = VmSettings {
+            chosen: Chosen::InGroup,
+            ..VmSettings::default()
+        };
+        let mut vm = ConfiguredOptions {
+            shares: Some(0),
+            ..configured(16, Some(Mib::gib(8)))
+        };
+        let most = |settings: &VmSettings, vm| {
+            let limits = Limits::new(settings, &vm);
+            (limits.cpu_max.as_f64(), limits.memory_max)
+        };
+        assert_eq!(most(&settings, vm), (2.0, Mib::gib(8)));
+        vm.cpulimit = Some(Cores::milli(1500));
+        assert_eq!(most(&settings, vm), (1.5, Mib::gib(8)));
+        settings.cpu.min = Some(Cores::whole(3));
+        assert_eq!(most(&settings, vm), (3.0, Mib::gib(8)));
+        vm.before_prepare.has_added_cores = true;
+        vm.before_prepare.memory = Some((Mib::gib(8), None, None));
+        assert_eq!(most(&settings, vm), (8.0, Mib::gib(16)));
+    }
+
+    #[test]
+    fn equal_percentages_give_the_vcpus_their_whole_maximum() {
+        let vm = ConfiguredOptions {
+            vcpus: Some(3),
+            ..configured(8, None)
+        };
+        for (counts_on, vcpus) in [(4, 3), (8, 3), (11, 4), (12, 5)] {
+            let most = vcpus_for_memory(&vm, Mib::gib(counts_on), Mib::gib(12));
+            assert_eq!(most, Some(Cores::whole(vcpus)));
+        }
+    }
+
+    #[test]
     fn only_an_explicit_maximum_goes_beyond_the_configuration() {
         let mut settings = VmSettings::default();
         settings.cpu.max = Some(Cores::whole(12));

@@ -68,6 +68,7 @@ pub enum Gap {
         /// The largest size that the node can back.
         most: f64,
         /// Whether the node runs VMs that give no memory for growth, because they are not managed or have no limit for their memory.
+        #[serde(rename = "has_unmanaged_vms")]
         has_vms_without_range: bool,
     },
     /// The vCPUs grow only by the factor that the memory can count on.

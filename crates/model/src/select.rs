@@ -307,6 +307,33 @@ mod tests {
     }
 
     #[test]
+    fn only_its_own_vmid_its_tag_or_manage_chooses_a_guest_by_itself() {
+        use Chosen::{ByName, ByTag, InGroup};
+        let range = VmPattern::Ids(id(100), id(199));
+        for (entries, tag, stored, chosen) in [
+            (vec![range.clone()], "", None, InGroup),
+            (vec![range.clone()], "", Some(ByName), ByName),
+            (vec![range.clone()], "autoscale", None, ByTag),
+            (vec![], "autoscale", Some(InGroup), InGroup),
+            (
+                vec![range, id(101).into()],
+                "autoscale",
+                Some(InGroup),
+                ByName,
+            ),
+        ] {
+            let mut settings = Settings::default();
+            settings.select.vms = entries;
+            let limits = crate::UserLimits {
+                chosen: stored,
+                ..Default::default()
+            };
+            let own = settings.after_opt_in(&vm(&[tag.to_owned()], &[])).unwrap();
+            assert_eq!(own.with_limits(&limits).chosen, chosen, "{tag} {stored:?}");
+        }
+    }
+
+    #[test]
     fn a_tag_opts_in_as_a_whole_or_with_the_name_of_a_profile() {
         let mut settings = Settings::default();
         settings.select.tags = vec!["x".to_owned()];

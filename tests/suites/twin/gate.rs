@@ -20,7 +20,7 @@ pub(crate) struct Rates {
     /// In 100 days.
     kills_within_size: f64,
     flaps: f64,
-    /// Scale-ups without a need, `make-room` in vain, and sizes that a release leaves for a reason.
+    /// Scale-ups without a need, kills at pvestatd's target, `make-room` in vain, and sizes that a release leaves for a reason.
     oddities: f64,
     changes_a_day: f64,
     /// For each managed guest and day. The excess is in GiB-hours above both the configured size and the peak.
@@ -90,6 +90,7 @@ impl Rates {
                 matches!(
                     kind,
                     Kind::GrowsWithoutNeed
+                        | Kind::KillAtPvestatdTarget
                         | Kind::MakeRoomInVain
                         | Kind::EditToAgentsSize
                         | Kind::AwaitsPowerCycle

@@ -132,7 +132,12 @@ impl Evaluation<'_> {
             settings.cooldown.down.max(LEAST_CALM)
         };
         let waits = learned.was_reduced(resource, calm, self.now);
-        let owed = resting.filter(|size| is_held_below(vm, method, *size, learned));
+        let is_displaced = self.node.displaces_auto_ballooned
+            && method.method.moves_balloon()
+            && vm.memory.auto_ballooning().can_lower();
+        let owed = resting.filter(|size| {
+            is_held_below(vm, method, *size, learned) || is_displaced && method.grows_to(*size)
+        });
         let from_spare =
             (sizes.from_spare).or(owed.map(|size| (size, GrowReason::Return { waits })));
         let pvestatd_size = self

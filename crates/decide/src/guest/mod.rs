@@ -59,6 +59,8 @@ pub(crate) struct NodePressure {
     pub(crate) sizes_fit: bool,
     /// Whether a guest uses memory above its configured size.
     pub(crate) has_growth: bool,
+    /// Whether pvestatd keeps memory from managed VMs only, because the agent has given more to others than it would have.
+    pub(crate) displaces_auto_ballooned: bool,
     /// The memory above its `balloon` that pvestatd would give each auto-ballooned VM without the agent. `None` unless such a VM
     /// did not opt in.
     pub(crate) pvestatd_share: Option<Size>,

@@ -291,13 +291,17 @@ impl Proposal {
             self.verdict.reason.cause(),
             Reason::Hinted { .. } | Reason::PeakAhead { .. } | Reason::OutsideLimits { .. }
         );
+        // After a kill, the guest needs nothing until its program starts again.
+        let is_precaution =
+            matches!(self.verdict.reason.cause(), Reason::ProgramKilled { .. }) && !self.rises;
+        let may_borrow = self.may_borrow && !is_precaution;
         let needed = self.needed.min(self.owed);
         let (from, to) = match (demand, is_announced && !self.starved) {
             (Demand::Need, false) => (Size::ZERO, needed),
             (Demand::Headroom, false) => (needed, self.owed),
             (Demand::Announced, true) => (Size::ZERO, self.owed),
-            (Demand::Growth, false) if self.may_borrow => (self.owed, Size::INFINITE),
-            (Demand::Extra, is_announced) if is_announced || !self.may_borrow => {
+            (Demand::Growth, false) if may_borrow => (self.owed, Size::INFINITE),
+            (Demand::Extra, is_announced) if is_announced || !may_borrow => {
                 (self.owed, Size::INFINITE)
             }
             _ => (Size::ZERO, Size::ZERO),

@@ -39,6 +39,8 @@ impl Rise {
         let base = self.base.filter(is_recent).unwrap_or((before, at));
         if value - base.0 >= SMALL_STEP.into() {
             (self.base, self.rose) = (None, Some(read));
+        } else if before - value >= SMALL_STEP.into() {
+            (self.base, self.rose) = (None, None);
         } else {
             self.base = Some(base);
         }

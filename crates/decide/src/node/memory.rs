@@ -54,6 +54,7 @@ pub(crate) struct NodeMemory {
     /// that gives no memory for growth.
     at_pvestatd_target: Size,
     pub(super) protects_auto_ballooned: bool,
+    displaces_auto_ballooned: bool,
     has_waiting_need: bool,
     pub(super) is_paused: bool,
     /// The amount by which the configured sizes exceed the node, if it is within [`Self::slack`]. They then count as fitting.
@@ -246,6 +247,7 @@ impl NodeMemory {
             lack_without_growth: terms.lack_without_growth(),
             at_pvestatd_target: terms.at_pvestatd_target(),
             protects_auto_ballooned: terms.auto_ballooned().is_some(),
+            displaces_auto_ballooned: terms.displaces_auto_ballooned(),
             has_waiting_need: learned.has_waiting_need(now),
             is_paused: snapshot.cluster.pause.is_some(),
             rounding: terms.rounding(),
@@ -312,6 +314,7 @@ impl NodeMemory {
             is_running_out: self.available < self.expected_rise,
             has_waiting_need: self.has_waiting_need,
             sizes_fit: self.sizes_fit(),
+            displaces_auto_ballooned: self.displaces_auto_ballooned,
             has_growth: self.growth.in_use > Size::ZERO,
             pvestatd_share: self.pvestatd_share,
         }

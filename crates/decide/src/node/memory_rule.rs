@@ -119,7 +119,19 @@ pub(crate) fn apply(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
     let planned = balance::planned_shrinks(proposals);
     let free = memory.free_after_shrinks() + planned;
     let (free_without_growth, buffer) = memory.without_growth(proposals);
+    // The next steps of a rise would take back what is returned now.
+    let growth_rises = proposals
+        .iter()
+        .any(|p| p.rises && p.planned_growth() > Size::ZERO);
     let mut guests = balance::targets(proposals);
+    for guest in guests
+        .iter_mut()
+        .filter(|guest| growth_rises && guest.proposal.has_range)
+    {
+        if matches!(guest.adjustment.grow_reason, GrowReason::Return { .. }) {
+            guest.adjustment.grows_to = None;
+        }
+    }
     let without_growth =
         (!memory.sizes_fit()).then(|| (free_without_growth + planned, for_configured(buffer)));
     let floors = floors(&guests, without_growth);

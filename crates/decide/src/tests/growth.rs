@@ -58,19 +58,136 @@ fn idle_caches_are_reclaimed_during_the_rise_and_go_back_after_it() {
 }
 
 #[test]
-fn a_neighbour_keeps_half_of_its_size_and_its_peak() {
+fn a_present_need_goes_before_the_past_peak_of_a_neighbour_but_not_before_its_half() {
     let mut node = just_fitting();
-    node.needs[2] = 21 * GIB;
+    node.needs = vec![GIB, 15 * GIB, 21 * GIB];
     node.run(5);
-    node.needs[2] = GIB;
+    node.needs = vec![GIB; 3];
     node.run(15);
-    assert!(!rise(&mut node, 0, 20 * GIB));
+    assert!(rise(&mut node, 0, 16 * GIB));
+    let sizes = node.sizes();
+    assert!(sizes[1] >= 8 * GIB && sizes[2] >= 12 * GIB, "{sizes:?}");
+}
+
+/// The same node, on which only VM 101 has a limit for its memory.
+fn without_ranges() -> Node {
+    let mut node = just_fitting();
+    let settings = &mut node.harness.settings;
+    let plain = VmSettings {
+        profile: "plain".to_owned(),
+        ..VmSettings::default()
+    };
+    settings.profiles.insert("plain".to_owned(), plain);
+    for id in [102, 103] {
+        node.harness.vm(id).tags = vec!["autoscale-plain".to_owned()];
+    }
+    node
+}
+
+#[test]
+fn a_vm_without_a_range_gives_nothing_for_growth() {
+    let mut node = without_ranges();
+    assert!(!rise(&mut node, 0, 13 * GIB));
     node.run(5);
+    assert_eq!(node.sizes()[1..], [16 * GIB, 24 * GIB]);
+    let account = node.step().account.unwrap();
+    assert!(account.has_vms_without_range);
+    assert_eq!(account.short_ranges[&101.try_into().unwrap()], Mib::ZERO);
+}
+
+#[test]
+fn on_an_overcommitted_node_a_vm_without_a_range_keeps_what_it_would_have_without_growth() {
+    let mut node = without_ranges();
+    node.capacity = 45 * GIB;
+    node.run(10);
+    let before = node.sizes();
+    assert!(before[1] + before[2] < 40 * GIB, "{before:?}");
+    rise(&mut node, 0, 7 * GIB);
+    node.run(10);
+    let at_configured_size = node.sizes();
+    rise(&mut node, 0, 13 * GIB);
+    node.run(10);
     let sizes = node.sizes();
     assert!(
-        sizes[0] > 13 * GIB && sizes[1] >= 8 * GIB && sizes[2] == 24 * GIB,
+        sizes[1] + sizes[2] >= at_configured_size[1] + at_configured_size[2],
         "{sizes:?}"
     );
+}
+
+#[test]
+fn growth_gets_only_memory_that_is_free_also_in_the_first_hour() {
+    let mut node = just_fitting();
+    node.harness.learned = Learned::default();
+    while node.needs[0] < 13 * GIB {
+        node.needs[0] += 128;
+        let before = node.sizes();
+        assert!(node.needs[0] <= before[0], "{before:?}");
+        node.step();
+        // The shrinks of this tick have not been read back yet.
+        assert!(node.sizes()[0] + before[1] + before[2] <= node.capacity);
+    }
+}
+
+#[test]
+fn the_growth_of_a_finished_job_goes_back_within_half_a_minute_only_if_a_neighbour_lacks_memory() {
+    for (capacity, stays) in [(49 * GIB, false), (62 * GIB, true)] {
+        let mut node = just_fitting();
+        node.capacity = capacity;
+        assert!(rise(&mut node, 0, 13 * GIB));
+        node.run(2);
+        node.needs[0] = GIB;
+        for _ in 0..6 {
+            node.step();
+        }
+        let sizes = node.sizes();
+        assert_eq!(sizes[0] > 13 * GIB, stays, "{sizes:?}");
+        assert_eq!(sizes[1..], [16 * GIB, 24 * GIB]);
+    }
+}
+
+#[test]
+fn during_a_pause_a_neighbour_gets_its_configured_size_from_the_grown_guest() {
+    let mut node = just_fitting();
+    assert!(rise(&mut node, 0, 13 * GIB));
+    node.run(2);
+    let pause = Pause::new("root", node.harness.snapshot.at, "", false);
+    node.harness.snapshot.cluster.pause = Some(pause);
+    node.run(2);
+    assert!(rise(&mut node, 1, 15 * GIB) && rise(&mut node, 2, 23 * GIB));
+    assert!(node.sizes()[0] >= 8 * GIB, "{:?}", node.sizes());
+}
+
+#[test]
+fn a_stop_returns_all_memory_that_was_taken_for_growth() {
+    let mut node = just_fitting();
+    assert!(rise(&mut node, 0, 13 * GIB));
+    node.run(2);
+    assert!(node.sizes()[1..] != [16 * GIB, 24 * GIB]);
+    for change in node.step().reclaimed.at_stop {
+        node.harness.apply(&change);
+    }
+    assert_eq!(node.sizes()[1..], [16 * GIB, 24 * GIB]);
+}
+
+#[test]
+fn with_both_maximums_vcpus_grow_only_by_the_factor_that_the_memory_can_count_on() {
+    for (capacity, vcpus) in [(49 * GIB, 2), (56 * GIB, 3), (62 * GIB, 4)] {
+        let mut node = without_ranges();
+        node.capacity = capacity;
+        node.harness.profile().cpu.max = Some(Cores::whole(8));
+        node.harness.profile().memory.max = Some(Mib::gib(16));
+        for _ in 0..30 {
+            let has = node.harness.vm(101).cpu.vcpus.get().unwrap();
+            node.harness.vm(101).cpu.usage = cpu_usage(has.into());
+            node.step();
+        }
+        assert_eq!(node.harness.vm(101).cpu.vcpus.get(), Some(vcpus));
+        let reason = node.harness.reason(101, Resource::Cpu);
+        assert!(
+            matches!(reason, Reason::VcpusFollowMemory { .. }),
+            "{reason}"
+        );
+    }
 }
 
 #[test]

@@ -95,10 +95,13 @@ fn on_a_node_with_capacity_a_guest_keeps_its_size_and_says_why() {
 }
 
 #[test]
-fn auto_shrinks_always_for_a_bill_a_budget_a_minimum_or_another_policy() {
+fn auto_shrinks_always_for_a_bill_a_budget_a_range_or_another_policy() {
     let causes: [fn(&mut Harness); 5] = [
         |harness| harness.profile().shrink = Shrink::Always,
-        |harness| harness.profile().memory.min = Some(Mib::gib(2)),
+        |harness| {
+            let memory = &mut harness.profile().memory;
+            (memory.min, memory.max) = (Some(Mib::gib(2)), Some(Mib::gib(8)));
+        },
         |harness| harness.profile().budget.memory.per_day = Some(Hours(1000)),
         |harness| harness.profile().policy = PolicyKind::Threshold,
         |harness| {
@@ -123,6 +126,15 @@ fn auto_shrinks_always_for_a_bill_a_budget_a_minimum_or_another_policy() {
             assert_eq!(node.sizes()[0] < 8192, shrinks, "{index}, {shrink:?}");
         }
     }
+}
+
+#[test]
+fn a_minimum_alone_shrinks_nothing() {
+    let mut node = Node::with(&[8]);
+    let own = node.harness.profile();
+    own.memory.min = Some(Mib::gib(2));
+    own.cpu.max = Some(Cores::whole(4));
+    assert_eq!(node.run(300), []);
 }
 
 #[test]

@@ -45,12 +45,14 @@ fn of_vm(config: &VmConfig) -> Vec<(&'static str, String)> {
     // The value of `args` can hold secrets, so it is ignored and not printed.
     let has_args = config.deflate_on_oom == Some(true) || config.virtio_mem.is_some();
     let args = |attribute| if has_args { attribute } else { "" };
-    // With virtio-mem, Terraform can go on setting the memory.
-    let sizes = |attributes| {
-        if config.virtio_mem.is_some() {
-            ""
+    // With virtio-mem, Terraform can go on setting the memory, but the agent deletes the minimum of auto-ballooning.
+    let sizes = |memory: &str, balloon: &str| {
+        if config.virtio_mem.is_none() {
+            format!("{memory}{balloon}")
+        } else if config.auto_ballooning().can_lower() {
+            balloon.to_owned()
         } else {
-            attributes
+            String::new()
         }
     };
     // The provider of bpg rejects the word `cloudinit`.
@@ -64,7 +66,7 @@ fn of_vm(config: &VmConfig) -> Vec<(&'static str, String)> {
          memory {{\n  dedicated = {memory}\n  floating  = {balloon}\n}}\n"
     ) + &ignoring(&format!(
         "cpu[0].hotplugged, cpu[0].limit{}{ignored}{}",
-        sizes(",\n    memory[0].dedicated, memory[0].floating"),
+        sizes(",\n    memory[0].dedicated", ", memory[0].floating"),
         args(", kvm_arguments")
     ));
     let telmate = format!(
@@ -72,7 +74,7 @@ fn of_vm(config: &VmConfig) -> Vec<(&'static str, String)> {
          cpu {{\n  cores  = {cores}\n  vcores = {vcpus}\n  numa   = {numa}\n}}\n"
     ) + &ignoring(&format!(
         "cpu[0].vcores, cpu[0].limit{}{}",
-        sizes(", memory, balloon"),
+        sizes(", memory", ", balloon"),
         args(", args")
     ));
     vec![

@@ -70,9 +70,9 @@ fn loaded(name: &str) -> ValidConfig<notify::Settings> {
     config::read::<notify::Settings>(import.text.as_bytes(), Path::new("new")).unwrap()
 }
 
-fn vm(settings: &Settings, id: u32) -> &VmSettings {
+fn vm(settings: &Settings, id: u32) -> VmSettings {
     match settings.selection(&Candidate::new(VmId::try_from(id).unwrap(), &[])) {
-        Selection::Managed(vm) => &vm,
+        Selection::Managed(vm) => vm.into_owned(),
         other => panic!("VM {id}: {other:?}"),
     }
 }

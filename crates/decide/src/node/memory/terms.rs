@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use vm_autoscale_model::{
     AutoBallooned, HostLimits, MakeRoomRequest, MemoryDemand, MemoryOvercommit, Mib, Moment,
-    ReclaimCause, Size, Snapshot, VmId,
+    ReclaimCause, Size, Snapshot, VmId, VmView,
 };
 
 use super::{Growth, Managed};
@@ -322,6 +322,20 @@ impl<'a> Terms<'a> {
     fn for_pvestatd(&self) -> Size {
         self.auto_ballooned()
             .map_or(Size::ZERO, |_| self.at_pvestatd_target())
+    }
+
+    /// A VM that pvestatd no longer moves keeps its memory above the target, so the remaining ones lose more. If all of them are managed
+    /// and the sizes fit, they get their configured sizes too.
+    pub(super) fn displaces_auto_ballooned(&self) -> bool {
+        let is_taken_over = |vm: &VmView| {
+            vm.configured_options.auto_ballooning().can_lower()
+                && !vm.memory.auto_ballooning().can_lower()
+        };
+        let is_at_target = self.above_reserve < self.at_pvestatd_target() + self.usual_buffer();
+        is_at_target
+            && self.auto_ballooned().is_none()
+            && self.lack_without_growth() <= Size::ZERO
+            && (self.managed.grown > Size::ZERO || running(self.snapshot).any(is_taken_over))
     }
 
     /// All VMs count with equal `shares` (AutoBalloon.pm: compute_alg1).

@@ -148,7 +148,7 @@ impl Judge {
             (need > vm.configured_size, GuestCause::AboveConfiguredSize),
             (has_dimms && !guest.onlines_dimms, GuestCause::OfflineDimms),
             (
-                !is_managed && vm.config.auto_ballooning().can_lower(),
+                (!is_managed || is_stopped) && vm.config.auto_ballooning().can_lower(),
                 GuestCause::AutoBallooning,
             ),
             (!is_managed, GuestCause::Unmanaged),

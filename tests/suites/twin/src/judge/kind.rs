@@ -13,6 +13,9 @@ pub enum Kind {
     LossOnlyWithAgent,
     /// Such a loss hits a guest without a range that needs no more than its configured size.
     KillWithoutRange,
+    /// The same in a VM that pvestatd has shrunk while it was unmanaged, or the agent was stopped. Each program that the agent saves
+    /// raises the node's usage, for which pvestatd shrinks such VMs, so this is bounded instead of forbidden.
+    KillAtPvestatdTarget,
     /// A guest that only a pattern selects can use more CPU than the admin has given it.
     CapLifted,
     /// The day has more host kills than without the agent, or as many and more other losses.
@@ -172,6 +175,7 @@ impl Kind {
             Self::HostKill(_)
             | Self::GuestKill(_)
             | Self::LossOnlyWithAgent
+            | Self::KillAtPvestatdTarget
             | Self::WorseDay
             | Self::OwnShrink
             | Self::ShrinksAndGrows

@@ -149,11 +149,18 @@ impl Findings {
                             .iter()
                             .any(|guest| guest.id == *id && !guest.has_range())
                     };
-                    let is_within_size =
-                        failure.kind != Kind::GuestKill(GuestCause::AboveConfiguredSize);
-                    if matches!(loss, Loss::Inside(id, _) if lacks_range(id)) && is_within_size {
+                    let kind = match failure.kind {
+                        Kind::GuestKill(GuestCause::AboveConfiguredSize) => None,
+                        Kind::GuestKill(GuestCause::AutoBallooning) => {
+                            Some(Kind::KillAtPvestatdTarget)
+                        }
+                        _ => Some(Kind::KillWithoutRange),
+                    };
+                    if let Some(kind) = kind
+                        && matches!(loss, Loss::Inside(id, _) if lacks_range(id))
+                    {
                         self.failures.push(Failure {
-                            kind: Kind::KillWithoutRange,
+                            kind,
                             ..failure.clone()
                         });
                     }
