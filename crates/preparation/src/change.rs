@@ -173,6 +173,10 @@ impl Preparation<'_> {
         let (mut at_start, mut running) = (edition.written.clone(), before.clone());
         let mut kept = Vec::new();
         for option in options(resource) {
+            // The agent can have deleted the minimum of auto-ballooning, but a ceiling needs its balloon.
+            if edition.holder == Some(option) && option == SizeOption::Balloon && file.config.balloon.is_none() {
+                continue;
+            }
             // A snapshot can have a size of the agent that equals the configured size before the rollback. The baseline then does
             // not count it as scaled.
             let is_from_snapshot = edition.holder == Some(option)
@@ -267,7 +271,8 @@ impl Preparation<'_> {
         // A VM that has grown to less than the new size gets that size at once, because no agent raises it after an opt-out.
         let has = file.config.balloon;
         let is_overtaken = is_held && before.balloon < has && has < Some(balloon);
-        (was_lower && (!file.is_scaled(SizeOption::Balloon) || is_overtaken)).then_some(balloon)
+        let is_agents = file.is_scaled(SizeOption::Balloon) && has.is_some();
+        (was_lower && (!is_agents || is_overtaken)).then_some(balloon)
     }
 
     /// The options of a plain `edition` that make no difference to a QEMU with the `running` values, so that they need not wait.

@@ -5,6 +5,9 @@ use crate::virtio_mem::{Conflict, Device, conflict};
 use crate::{TargetSize, VmConfig};
 use vm_autoscale_model::{Mib, Resource};
 
+/// A smaller VM gets the device only on request. Its kernel leaves so little free that it would never give its growth back.
+const LEAST_MEMORY: Mib = Mib(512);
+
 /// What the settings say about virtio-mem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VirtioMemUse {
@@ -71,6 +74,7 @@ impl Methods {
             }
             VirtioMemUse::Preferred => {
                 config.configured_options().most_memory() == config.memory
+                    && config.memory >= LEAST_MEMORY
                     && places.virtio_mem.is_default
                     && device_for(config, places, Mib(1)).is_ok()
             }

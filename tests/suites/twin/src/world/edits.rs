@@ -90,7 +90,10 @@ impl World<'_> {
             vm.drop_configured_pending("memory");
         }
         let is_edit = |option| !((is_unseen || is_revert) && row.contains(option));
-        for setting in meant.iter().filter(|(option, _)| is_edit(option)) {
+        // Once the agent has deleted the minimum, the dialog shows none, and deleting it again changes nothing in the file.
+        let lacks_balloon = before.at_next_start("balloon").is_none();
+        let is_seen = |setting: &Setting<'_>| !(lacks_balloon && *setting == ("balloon", None));
+        for setting in meant.iter().filter(|it| is_edit(&it.0) && is_seen(it)) {
             if guest.tag == Some(PREPARING) && is_alone(setting.0, &sent) {
                 vm.configure_alone(setting, &before);
             } else {
@@ -120,7 +123,7 @@ impl World<'_> {
                 vm.demanded_balloons.push(mib);
             }
             Edit::MemoryAndBalloon(_) => vm.has_admins_balloon = true,
-            Edit::MemoryDialog(_) => vm.has_admins_balloon = false,
+            Edit::MemoryDialog(_) => vm.has_admins_balloon &= lacks_balloon,
             Edit::OldValues => vm.has_admins_balloon = guest.balloon.is_none(),
             Edit::Resize(_)
             | Edit::MinimumMemory(_)
