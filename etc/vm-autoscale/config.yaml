@@ -6,8 +6,9 @@
 # qemu-guest-agent and `qm set 117 --agent 1`. Reload, and run `qm reboot 117` once. `journalctl -u vm-autoscale` says what the VM
 # can reach, and shows each change.
 
-# A VM with this tag or in select.vms is managed, every other one is left alone. Without limits of your own, a VM never gets more than
-# its own configuration says (sockets x cores, memory). If only a pattern selects it, its vcpus and cpulimit stay too.
+# A VM with this tag or in select.vms is managed, every other one is left alone. If only a pattern selects it, it keeps its vcpus and
+# its cpulimit. Without limits of your own, a VM never gets more than
+# its own configuration says (sockets x cores, memory).
 select:
   tags: [autoscale]
 #  vms: [117]               # the guests that the agent may change

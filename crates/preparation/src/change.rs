@@ -172,11 +172,14 @@ impl Preparation<'_> {
         let may_keep = matches!(timing, Timing::Raise | Timing::Stay);
         let (mut at_start, mut running) = (edition.written.clone(), before.clone());
         let mut kept = Vec::new();
-        for option in options(resource) {
-            // The agent can have deleted the minimum of auto-ballooning, but a ceiling needs its balloon.
-            if edition.holder == Some(option) && option == SizeOption::Balloon && file.config.balloon.is_none() {
-                continue;
-            }
+        // The agent can have deleted the minimum of auto-ballooning, but a ceiling needs its balloon.
+        let lacks_holder = |option: SizeOption| {
+            option == SizeOption::Balloon
+                && edition.holder == Some(option)
+                && file.is_scaled(option)
+                && file.config.balloon.is_none()
+        };
+        for option in options(resource).into_iter().filter(|it| !lacks_holder(*it)) {
             // A snapshot can have a size of the agent that equals the configured size before the rollback. The baseline then does
             // not count it as scaled.
             let is_from_snapshot = edition.holder == Some(option)
@@ -223,6 +226,7 @@ impl Preparation<'_> {
             !agree(&running, &before, *option)
                 && (!file.is_scaled(*option) || is_raised)
                 && !kept.contains(option)
+                || lacks_holder(*option)
         });
 
         let running = self.running_edition(&running, &live, &edition);

@@ -143,7 +143,7 @@ fn a_stop_takes_back_unused_growth() {
 }
 
 #[test]
-fn the_range_line_says_what_the_node_can_back_until_the_neighbour_is_managed() {
+fn the_range_line_says_what_the_node_can_back_until_the_neighbour_has_a_range() {
     let neighbour = Vm::stock(102).memory(24_576).uses_memory(1000.0);
     let node = Node::shaped(
         |scenario| scenario.node.memory_mib = 32_768,
@@ -153,9 +153,9 @@ fn the_range_line_says_what_the_node_can_back_until_the_neighbour_is_managed() {
     let daemon = node.daemon();
     let line = |state: &serde_json::Value| state["vms"][0]["ranges"].to_string();
     daemon.eventually("the line names the step", |state| {
-        line(state).contains("of the 4 GiB that you allow, because the node has no more to spare. Run `vm-autoscale manage --all`")
+        line(state).contains("of the 4 GiB that you allow, because the node has no more to spare. Run `vm-autoscale manage --all --min-memory 50%`")
     });
-    node.agent(["manage", "--all"]).succeeded();
+    node.agent(["manage", "--all", "--min-memory", "50%"]).succeeded();
     daemon.eventually("the range has memory behind it", |state| {
         line(state).contains("can reach the 4 GiB that you allow")
     });

@@ -58,7 +58,7 @@ fn guests_that_were_shrunk_for_good_get_their_memory_and_their_cores_back() {
     eventually("the guests are small", || {
         let vm = node.vm(101);
         vm.vcpus < 4
-            && node.conf(101).contains("balloon: ")
+            && vm.balloon_mib < 8192
             && !node.ct_conf(200).contains(&format!("memory: {limit}\n"))
     });
 

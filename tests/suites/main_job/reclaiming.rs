@@ -61,16 +61,17 @@ fn memory_is_reclaimed_under_a_lock_and_without_quorum_and_a_restarted_agent_ret
 }
 
 #[test]
-fn an_auto_ballooned_vm_gets_only_shares() {
+fn an_auto_ballooned_vm_loses_its_minimum_so_that_a_copy_boots_with_all_memory() {
     let node = node([
         ordinary(101).balloon(2048).uses_memory(1600.0),
         ordinary(102),
     ]);
     let _daemon = node.daemon();
     eventually("pvestatd skips the VM", || {
-        node.conf(101).contains("shares: 0\n") && sizes_fit(&node)
+        !node.conf(101).contains("balloon: ") && sizes_fit(&node)
     });
-    assert!(node.conf(101).contains("balloon: 2048\n"));
+    assert!(!node.conf(101).contains("shares: "));
+    assert!(node.vm(101).balloon_mib >= 2048);
     assert_eq!(node.conf(102), ordinary(102).config());
 }
 

@@ -132,9 +132,13 @@ pub(crate) fn apply(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
             guest.adjustment.grows_to = None;
         }
     }
-    let without_growth =
-        (!memory.sizes_fit()).then(|| (free_without_growth + planned, for_configured(buffer)));
-    let floors = floors(&guests, without_growth);
+    let floors = if memory.sizes_fit() {
+        floors(&guests, Size::INFINITE, &[])
+    } else if has_growth || guests.iter().any(|it| it.proposal.planned_growth() > Size::ZERO) {
+        floors(&guests, free_without_growth + planned, &for_configured(buffer))
+    } else {
+        vec![Size::ZERO; guests.len()]
+    };
     let division = divide(&mut guests, &floors, free, &kept_free, within_bound);
     let kept = division.share_of(&kept_free);
     let spare = memory.spare() - kept;
@@ -208,12 +212,9 @@ fn lowest_with_growth(proposals: &[&mut Proposal]) -> u32 {
     grown.map(|p| p.priority).min().unwrap_or_default()
 }
 
-/// The size that each of the `guests` keeps for want of a range: what it would have if no guest had grown. On an overcommitted node,
-/// `without_growth` has the memory that would be free then, and the uses for it.
-fn floors(
-    guests: &[GuestTarget<'_>],
-    without_growth: Option<(Size, Vec<(Rank, Size)>)>,
-) -> Vec<Size> {
+/// The size that each of the `guests` keeps for want of a range: what it would have if no guest had grown. The `free` memory and
+/// `kept_free` are those of such a node.
+fn floors(guests: &[GuestTarget<'_>], free: Size, kept_free: &[(Rank, Size)]) -> Vec<Size> {
     let claims = Vec::from_iter(guests.iter().map(|guest| {
         let configured = guest.adjustment.configured_share();
         let claim = Claim::of(guest, Size::ZERO, None);
@@ -222,10 +223,7 @@ fn floors(
             claim.up_to(configured),
         )
     }));
-    let division = match without_growth {
-        Some((free, kept_free)) => Claim::divide(&claims, free, &kept_free),
-        None => Claim::divide(&claims, Size::INFINITE, &[]),
-    };
+    let division = Claim::divide(&claims, free, kept_free);
     let floor = |(guest, (_, claim)): (&GuestTarget<'_>, &(Size, Claim))| {
         if guest.proposal.has_range {
             Size::ZERO

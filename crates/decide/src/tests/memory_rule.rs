@@ -209,6 +209,7 @@ fn untouched_memory_is_reclaimed_only_during_a_start() {
 fn a_linux_vm_that_boots_counts_only_with_its_balloon() {
     for (uptime, gives_up) in [(5, false), (90, true)] {
         let mut node = just_fitting();
+        node.harness.profile().memory.min = Some(Mib::gib(2));
         node.touched[0] = GIB;
         set_uptime(&mut node, 101, uptime);
         let memory = &mut node.harness.vm(101).memory;
@@ -349,8 +350,10 @@ fn a_watched_vm_is_reduced_only_when_the_buffer_is_gone() {
 
 #[test]
 fn a_node_that_swaps_has_no_buffer_unless_it_clearly_has_memory() {
-    for (more, gives_up) in [(0, true), (12 * GIB, false)] {
+    let range = Some(Mib::gib(2));
+    for (more, min, gives_up) in [(0, range, true), (12 * GIB, range, false), (0, None, false)] {
         let mut node = just_fitting();
+        node.harness.profile().memory.min = min;
         node.capacity += more;
         node.harness.snapshot.host.demand.is_strained = true;
         let changes = node.run(1);

@@ -213,6 +213,27 @@ fn an_edit_below_the_need_is_undone_at_once_if_our_shares_have_applied_it() {
 }
 
 #[test]
+fn a_vm_without_a_ceiling_never_keeps_a_balloon_with_which_a_copy_would_boot_small() {
+    for (configured, in_file, update) in [
+        (None, None, None),
+        (None, Some(Mib(4096)), Some(FileUpdate::RestoreBalloon)),
+        (Some(Mib(2048)), None, None),
+        (Some(Mib(2048)), Some(Mib(2048)), Some(FileUpdate::DeleteMinimum)),
+    ] {
+        let mut harness = reclaimed(3900);
+        let options = &mut harness.vm(101).configured_options;
+        (options.balloon, options.shares) = (configured, None);
+        harness.tick();
+        ended(&mut harness, (4096, 6144), Outcome::Applied);
+        harness.vm(101).memory.balloon.configured = in_file;
+        harness.tick();
+        wait(&mut harness, 30);
+        let updates = harness.tick().reclaimed.file_updates;
+        assert_eq!(updates.first().map(|(_, update)| *update), update, "{configured:?} {in_file:?}");
+    }
+}
+
+#[test]
 fn the_file_gets_a_lasting_size_when_nothing_blocks_it() {
     let unrecorded = |harness: &mut Harness| {
         harness
@@ -223,6 +244,8 @@ fn the_file_gets_a_lasting_size_when_nothing_blocks_it() {
             .map(|(_, update)| *update)
     };
     let mut harness = reclaimed(3900);
+    let options = &mut harness.vm(101).configured_options;
+    (options.balloon, options.shares) = (Some(Mib::gib(8)), Some(0));
     harness.tick();
     ended(&mut harness, (4096, 6144), Outcome::Applied);
     assert_eq!(unrecorded(&mut harness), None, "another one can follow");

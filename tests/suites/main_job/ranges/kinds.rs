@@ -11,7 +11,6 @@ const WINDOWS: u32 = 107;
 const CLONE: u32 = 108;
 const CONTAINER: u32 = 200;
 const TEMPLATE: u32 = 9000;
-const MAX_CPU: u32 = 8;
 /// A container shrinks by a tenth at a time, so a larger range would take minutes.
 const CONTAINER_MAX: u64 = 3072;
 
@@ -33,6 +32,13 @@ const KINDS: [Kind; 9] = [
     }),
     (CONTAINER, 2048, CONTAINER_MAX, |vm| vm),
 ];
+
+/// The maximum of the two cores of guest `id`. It has the factor of the memory, which the vCPUs follow, but is at most 8.
+fn max_cpu(id: u32) -> u32 {
+    let id = if id == CLONE { TEMPLATE } else { id };
+    let (_, size, max, _) = KINDS.iter().find(|kind| kind.0 == id).unwrap();
+    u32::try_from(2 * max / size).unwrap().min(8)
+}
 
 /// The default policy waits for hours before it shrinks.
 const NO_WAITING: &str = "\
@@ -58,15 +64,16 @@ fn set_ranges(node: &Node, daemon: &Daemon, way: Way) -> String {
     let mut file = "select: {vms: [101-9000]}\nvms:\n".to_owned();
     for (id, _, max, _) in KINDS {
         let method = if id == WINDOWS { "cpulimit" } else { "auto" };
+        let cores = max_cpu(id);
         match way {
             Way::File => {
                 file += &format!(
-                    "  {id}: {{prepare: true, cpu: {{max: {MAX_CPU}, method: {method}}}, memory: {{max: {max}}}}}\n"
+                    "  {id}: {{prepare: true, cpu: {{max: {cores}, method: {method}}}, memory: {{max: {max}}}}}\n"
                 )
             }
             Way::Command => {
                 let line = format!(
-                    "manage {id} --max-cpu {MAX_CPU} --max-memory {}G --cpu-method {method} --prepare",
+                    "manage {id} --max-cpu {cores} --max-memory {}G --cpu-method {method} --prepare",
                     max / 1024
                 );
                 let text = run(node, &line).succeeded().stdout;
@@ -74,7 +81,7 @@ fn set_ranges(node: &Node, daemon: &Daemon, way: Way) -> String {
             }
             Way::Page => {
                 let kind = if id == CONTAINER { "lxc" } else { "qemu" };
-                let body = json!({"cpu": {"max": MAX_CPU}, "memory": {"max": max}, "cpu_method": method, "prepare": true});
+                let body = json!({"cpu": {"max": cores}, "memory": {"max": max}, "cpu_method": method, "prepare": true});
                 daemon.post(&format!("guests/{kind}/{id}/manage"), &body);
             }
         }
@@ -156,7 +163,7 @@ fn scale_all_kinds(way: Way) {
         await_line(
             &daemon,
             id,
-            &format!("CPU can reach 2 of the 8 cores that you allow. Run `qm reboot {id}`."),
+            &format!("CPU can reach 2 of the {} cores that you allow. Run `qm reboot {id}`.", max_cpu(id)),
         );
         qm(&node, &format!("reboot {id}"));
     }
@@ -178,7 +185,7 @@ fn scale_all_kinds(way: Way) {
         got.cores <= 2.1 && (*size..size + max / 44 + 256).contains(&got.memory)
     };
     for guest @ (id, ..) in &guests {
-        await_line(&daemon, *id, "CPU can reach the 8 cores that you allow.");
+        await_line(&daemon, *id, &format!("CPU can reach the {} cores that you allow.", max_cpu(*id)));
         eventually(&format!("{way:?}: guest {id} boots with its size"), || {
             is_back(guest)
         });
@@ -190,7 +197,7 @@ fn scale_all_kinds(way: Way) {
         growing.retain(|(id, _, max)| {
             let got = got(&node, *id);
             load(&node, *id, 12.0, got.usable);
-            got.cores < MAX_CPU.into() || got.memory < *max
+            got.cores < max_cpu(*id).into() || got.memory < *max
         });
         growing.is_empty()
     });
