@@ -78,7 +78,7 @@ fn below_their_size(layout: &Layout) -> String {
     match lines.is_empty() {
         true => lines,
         false => format!(
-            "One exception: these guests still get reclaimed memory back if they are about to run out:\n{lines}\
+            "Each of these guests still gets its configured size back when it needs it, and growth leaves first:\n{lines}\
              `vm-autoscale release VMID` restores the configured size, also during a pause.\n"
         ),
     }

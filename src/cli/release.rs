@@ -107,7 +107,7 @@ impl GuestResult {
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
     if args.list_reduced {
         let node = vm_autoscale_pve::node_name(layout)?;
-        let reduced = block_on(offline::reduced_vms(layout, &node))??;
+        let reduced = Vec::from_iter(block_on(offline::reduced_vms(layout, &node))??.into_keys());
         return Ok(show(format, &reduced, || {
             reduced.iter().map(|vm| format!("{vm}\n")).collect()
         }));

@@ -131,7 +131,13 @@ impl Context {
                 settings,
                 ..
             } = self.clone();
-            let read = pools::PLANS.run(move || account_without_daemon(&layout, &node, &settings));
+            // A VM whose monitor does not answer counts with the size in its file.
+            let reduced = super::offline::reduced_vms(&layout, &node).await;
+            let read = pools::PLANS.run(move || {
+                let mut account = account_without_daemon(&layout, &node, &settings)?;
+                account.count_balloons(&reduced?);
+                Ok(account)
+            });
             return (None, read.await.map_err(|why| why.to_string()).flatten());
         };
         let asked = shared.now();

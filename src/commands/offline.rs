@@ -21,8 +21,8 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{NoAnswer, clock, pools};
 use vm_autoscale_model::present::detail;
 use vm_autoscale_model::{
-    Actor, Command, Event, EventKind, GuestKind, NodeName, PauseScope, ReleaseWarning, Selection,
-    Settings, VmId, VmName, VmRef,
+    Actor, Command, Event, EventKind, GuestKind, Mib, NodeName, PauseScope, ReleaseWarning,
+    Selection, Settings, VmId, VmName, VmRef,
 };
 use vm_autoscale_notify as notify;
 use vm_autoscale_observe::reduced_balloon;
@@ -287,7 +287,7 @@ pub(crate) async fn managed_or_changed(
         if has_only_notes {
             copies.push((vm, kind, node.clone()));
         } else if was_changed
-            || reduced.contains(&vm)
+            || reduced.contains_key(&vm)
             || is_reported(vm, node) && !config.template
             || settings.selection(&datacenter.candidate(vm, &config)) != Selection::No
         {
@@ -298,11 +298,14 @@ pub(crate) async fn managed_or_changed(
     Ok(copies)
 }
 
-/// The VMs of `node` whose balloon leaves them less than their configuration says. Only QEMU knows of reclaimed memory.
+/// The VMs of `node` whose balloon leaves them less than their configuration says, with that size. Only QEMU knows of reclaimed memory.
 ///
 /// # Errors
 /// The list of VMs cannot be read.
-pub(crate) async fn reduced_vms(layout: &Layout, node: &NodeName) -> Result<Vec<VmId>, String> {
+pub(crate) async fn reduced_vms(
+    layout: &Layout,
+    node: &NodeName,
+) -> Result<BTreeMap<VmId, Mib>, String> {
     let list = VmList::read(layout).map_err(|e| e.to_string())?;
     let mut queries = tokio::task::JoinSet::new();
     for (vm, _) in list.valid_guests().filter(|(_, guest)| guest.node == *node) {
@@ -313,7 +316,7 @@ pub(crate) async fn reduced_vms(layout: &Layout, node: &NodeName) -> Result<Vec<
         queries.spawn(async move {
             reduced_balloon(&layout, vm, &VmConfig::parse(&text))
                 .await
-                .map(|_| vm)
+                .map(|has| (vm, has))
         });
     }
     Ok(queries.join_all().await.into_iter().flatten().collect())

@@ -474,7 +474,7 @@ impl Setter {
         std::mem::take(&mut self.edits_found())
     }
 
-    fn edits_found(&self) -> MutexGuard<'_, Vec<ByHand>> {
+    pub(super) fn edits_found(&self) -> MutexGuard<'_, Vec<ByHand>> {
         // A panic of another thread leaves the list valid.
         lock(&self.edits)
     }

@@ -39,7 +39,7 @@ pub struct CloneOrigin {
     /// Its configured options.
     pub own: ConfiguredOptions,
     /// Whether the origin is likely: the VM has exactly the sizes that its source has now or had at a snapshot. Among
-    /// them are a balloon size and `shares: 0`, which the admin did not set in the source.
+    /// them is a `balloon` that the admin did not set in the source, together with such `shares` or `vcpus`.
     pub is_likely: bool,
 }
 
@@ -150,7 +150,8 @@ impl Source {
         (is_exact || by_balloon).then_some(CloneOrigin {
             from: self.vm,
             own,
-            is_likely: is_exact && by_balloon,
+            is_likely: is_exact
+                && (by_balloon || was_set(SizeOption::Balloon) && was_set(SizeOption::Vcpus)),
         })
     }
 }
@@ -221,8 +222,13 @@ impl OwnedVm {
             return Ok(());
         }
 
-        // Only a VM with a creation time, a balloon size and `shares: 0` is a likely copy.
-        if config.created.is_none() || is.shares != Some(0) || is.balloon.is_none() {
+        // A likely copy has a creation time, and either a balloon size with `shares: 0`, or `vcpus` without a balloon.
+        let has_traces = if is.balloon.is_some() {
+            is.shares == Some(0)
+        } else {
+            is.vcpus.is_some()
+        };
+        if config.created.is_none() || !has_traces {
             return Ok(());
         }
 

@@ -170,7 +170,11 @@ impl OwnedConfig {
     ///
     /// # Errors
     /// [`Denied`]: the file is unchanged.
-    pub fn restore_balloon(&self, files: &impl SharedFiles, now: Moment) -> Result<(), Denied> {
+    pub fn restore_balloon(
+        &self,
+        files: &impl SharedFiles,
+        now: Moment,
+    ) -> Result<Vec<crate::Edit>, Denied> {
         if self.configured.balloon > Some(self.config.memory.min(self.config.next().memory)) {
             return Err(Denied::State(OutcomeCause::Edited));
         }
@@ -194,7 +198,11 @@ impl OwnedConfig {
     ///
     /// # Errors
     /// [`Denied`]: the file is unchanged.
-    pub fn delete_minimum(&self, files: &impl SharedFiles, now: Moment) -> Result<(), Denied> {
+    pub fn delete_minimum(
+        &self,
+        files: &impl SharedFiles,
+        now: Moment,
+    ) -> Result<Vec<crate::Edit>, Denied> {
         // The balloon of a ceiling looks like a minimum from the moment in which a tool deletes `shares` until the repair.
         if !self.configured.auto_ballooning().can_lower()
             || self.config.is_pending(SizeOption::Balloon.name())
@@ -218,7 +226,11 @@ impl OwnedConfig {
     ///
     /// # Errors
     /// [`Denied`]: the file is unchanged.
-    pub fn restore_vcpus(&self, files: &impl SharedFiles, now: Moment) -> Result<(), Denied> {
+    pub fn restore_vcpus(
+        &self,
+        files: &impl SharedFiles,
+        now: Moment,
+    ) -> Result<Vec<crate::Edit>, Denied> {
         if self.configured.vcpus > Some(self.config.next().max_vcpus()) {
             return Err(Denied::State(OutcomeCause::Edited));
         }
@@ -226,14 +238,15 @@ impl OwnedConfig {
         self.write_options(files, &self.configured, vcpus, now)
     }
 
-    /// Writes those of the `values` that are among `which` and that the file lacks.
+    /// Writes those of the `values` that are among `which` and that the file lacks. Returns the edits by hand that no round has settled yet, which
+    /// the caller must report.
     fn write_options(
         &self,
         files: &impl SharedFiles,
         values: &ConfiguredOptions,
         which: impl IntoIterator<Item = SizeOption>,
         now: Moment,
-    ) -> Result<(), Denied> {
+    ) -> Result<Vec<crate::Edit>, Denied> {
         let (mut lines, mut options) = (self.lines.clone(), Vec::new());
         for option in which {
             let (name, value) = (option.name(), option.text(values.get(option)));
@@ -242,8 +255,9 @@ impl OwnedConfig {
                 options.push(value.map_or(("delete", name.to_owned()), |value| (name, value)));
             }
         }
-        crate::record_intent(files, &self.node, self.vm, &options, now)?;
-        self.replace(files, &lines.text())
+        let intent = crate::record_intent(files, &self.node, self.vm, &options, now)?;
+        self.replace(files, &lines.text())?;
+        Ok(intent.edits)
     }
 
     fn apply(

@@ -107,6 +107,16 @@ impl MemoryAccount {
         }
     }
 
+    /// Counts each of the `reduced` VMs with the size that its balloon leaves it, which its file does not show.
+    pub fn count_balloons(&mut self, reduced: &BTreeMap<VmId, Mib>) {
+        for (vm, has) in reduced {
+            if let Some(counted) = self.vms.get_mut(vm) {
+                self.free += counted.saturating_sub(*has).into();
+                *counted = (*has).min(*counted);
+            }
+        }
+    }
+
     /// The memory that is committed beyond what the node has, and few VMs whose stop or migration frees that much: the
     /// largest ones, and as the last one the smallest that is enough.
     pub fn shortfall(&self) -> (Mib, Vec<VmId>) {

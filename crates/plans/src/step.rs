@@ -139,7 +139,7 @@ impl FileEdit {
                 }
                 result.undone = Some(undone);
             }
-            Self::RestoreBalloon => present.restore_balloon(files, present.at)?,
+            Self::RestoreBalloon => drop(present.restore_balloon(files, present.at)?),
             Self::RemoveSpentLine => present.remove_spent_line(files)?,
         }
         Ok(result)

@@ -179,7 +179,10 @@ impl Preparation<'_> {
                 && file.is_scaled(option)
                 && file.config.balloon.is_none()
         };
-        for option in options(resource).into_iter().filter(|it| !lacks_holder(*it)) {
+        for option in options(resource)
+            .into_iter()
+            .filter(|it| !lacks_holder(*it))
+        {
             // A snapshot can have a size of the agent that equals the configured size before the rollback. The baseline then does
             // not count it as scaled.
             let is_from_snapshot = edition.holder == Some(option)

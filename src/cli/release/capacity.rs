@@ -14,6 +14,7 @@ fn shortfall(layout: &Layout, waiting: &[VmId]) -> Result<(Mib, Vec<VmRef>), Str
     let node = vm_autoscale_pve::node_name(layout).map_err(|e| e.to_string())?;
     let (settings, _) = offline::settings_for_release(layout).map_err(|e| e.to_string())?;
     let mut account = account_without_daemon(layout, &node, &settings)?;
+    account.count_balloons(&crate::cli::block_on(offline::reduced_vms(layout, &node))??);
     let files = Mounted::new(layout.clone());
     let read = |vm| OwnedConfig::read(&files, &node, vm).map_err(|e| e.to_string());
     for vm in waiting {
@@ -67,7 +68,7 @@ pub(super) fn advice(layout: &Layout, waiting: &[VmId], is_offline: bool) -> Str
              finishes the release when enough memory is free"
         ),
         Some(state) if state.pause.is_some() => String::from(
-            "The agent finishes the release when enough memory is free. During the pause it returns memory only to a guest that is about to run out: \
+            "The agent finishes the release when enough memory is free. During the pause it reclaims only growth: \
              `vm-autoscale resume` ends the pause",
         ),
         Some(_) => format!(

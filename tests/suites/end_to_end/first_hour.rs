@@ -44,7 +44,7 @@ const fn kind(
     }
 }
 
-const ALL: &[&str] = &["shares", "vcpus"];
+const ALL: &[&str] = &["balloon", "vcpus"];
 const KINDS: [Kind; 15] = [
     kind("CPU hotplug, `balloon` below `memory`", |vm| vm, ALL, ""),
     kind(
@@ -56,7 +56,7 @@ const KINDS: [Kind; 15] = [
     kind(
         "CPU hotplug and a `cpulimit`",
         |vm| vm.set("cpulimit", 2),
-        &["cpulimit", "shares", "vcpus"],
+        &["balloon", "cpulimit", "vcpus"],
         "",
     ),
     kind(

@@ -31,12 +31,12 @@ impl Scaled {
         let vm = vm.cpu(3.5).uses_memory(3000.0);
         let node = Node::with([vm].into_iter().chain(other));
         let before = lines(&node.conf(101));
-        // With a minimum, the size lasts, so it is in the file.
+        // With a minimum, the agent gives the memory at once, and ends auto-ballooning for that.
         node.write_config("profiles: {default: {memory: {min: 8GiB}}}\n");
         let daemon = node.daemon();
         eventually("the agent scales it", || {
             let vm = node.vm(101);
-            vm.vcpus >= 4 && node.conf(101).contains("balloon: 8192\n")
+            vm.vcpus >= 4 && !node.conf(101).contains("balloon: ")
         });
         daemon.eventually("no change is in hand", |state| {
             ["cpu", "memory"].iter().all(|resource| {

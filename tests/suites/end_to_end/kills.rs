@@ -350,7 +350,8 @@ fn restarted_until_all_are_hit(
 #[ignore = "tests/suites/campaign runs it"]
 fn killed_at_each_step_of_the_other_commands_the_agent_loses_no_baseline() {
     let balloons = (101..105).map(|id| {
-        let vm = Vm::new(id).memory(8192).balloon(2048);
+        // Only the file of a VM with a ceiling follows its balloon.
+        let vm = Vm::new(id).memory(8192).balloon(3840).set("shares", 0);
         vm.uses_memory(3000.0)
     });
     let cpu_limits = (105..109).map(|id| {
@@ -384,9 +385,9 @@ fn killed_at_each_step_of_the_other_commands_the_agent_loses_no_baseline() {
         ids.iter().all(|id| configuration(&node, *id) != before[id])
     });
 
-    // A release deletes `shares`, and sets the tags that remain.
+    // A release restores `balloon`, and sets the tags that remain.
     std::fs::remove_file(node.path("var/lib/pve-sim/faults.log")).unwrap();
-    node.faults(&(dies_at_each_step(101, "--delete") + &dies_at_each_step(105, "--tags")));
+    node.faults(&(dies_at_each_step(101, "--balloon") + &dies_at_each_step(105, "--tags")));
     restarted_until_all_are_hit(&node, &mut daemon, &ids[..8], || {
         let left = ids
             .iter()

@@ -25,6 +25,11 @@ fn ordinary() -> Vm {
     vm.memory(OWN).uses_memory(300.0)
 }
 
+/// A VM of the same size with a ceiling, whose file follows its balloon.
+fn prepared() -> Vm {
+    ordinary().memory(6144).balloon(OWN).set("shares", 0)
+}
+
 /// The option `key` of the active configuration in `text`.
 fn option(text: &str, key: &str) -> Option<u64> {
     let mut active = text.lines().take_while(|line| !line.starts_with('['));
@@ -38,13 +43,15 @@ fn in_file(node: &Node) -> Option<u64> {
 /// A node on which `vm` has at most 1.5 GiB, and its agent, which shrinks no further.
 fn reduced(vm: Vm) -> (Node, Daemon) {
     let node = Node::shaped(in_cluster, [vm]);
+    let has_ceiling = in_file(&node).is_some();
     node.write_config(&format!(
-        "{QUICK}{GIVES_BACK}    memory: {{min: 1536MiB, low: 40%}}\n"
+        "{QUICK}{GIVES_BACK}    memory: {{min: 1536MiB, max: 4GiB, low: 40%}}\n"
     ));
     let daemon = node.daemon();
-    eventually("the file has followed the shrink", || {
-        in_file(&node) == Some(1536)
+    eventually("the VM is reduced, with a ceiling also in its file", || {
+        node.vm(101).balloon_mib == 1536 && in_file(&node) == has_ceiling.then_some(1536)
     });
+    crate::hand::decides(&daemon, 2);
     (node, daemon)
 }
 
@@ -79,8 +86,7 @@ fn catches_up(node: &Node, daemon: Daemon, configured: &Vm) {
 #[test]
 fn a_vm_gets_its_memory_back_during_a_backup_also_from_a_restarted_agent() {
     // Only the shared data tell the size of a prepared VM from the agent's.
-    let prepared = ordinary().memory(6144).balloon(OWN).set("shares", 0);
-    let (node, daemon) = reduced(prepared.clone());
+    let (node, daemon) = reduced(prepared());
     node.qm(["set", "101", "--lock", "backup"]).succeeded();
     daemon.crash();
     let daemon = node.daemon();
@@ -91,7 +97,7 @@ fn a_vm_gets_its_memory_back_during_a_backup_also_from_a_restarted_agent() {
     // The next agent knows nothing of the returns of memory.
     daemon.crash();
     node.qm(["unlock", "101"]).succeeded();
-    catches_up(&node, node.daemon(), &prepared);
+    catches_up(&node, node.daemon(), &prepared());
 }
 
 #[test]
@@ -101,7 +107,7 @@ fn a_vm_gets_its_memory_back_without_quorum_while_its_release_waits() {
     daemon.says("no quorum");
     assert_eq!(node.agent(["release", "101"]).code, Some(3));
     rise(&node);
-    assert_eq!(in_file(&node), Some(1536));
+    assert_eq!(in_file(&node), None);
     node.control(&Command::Quorum { quorate: true });
     eventually("the release ends", || {
         node.conf(101) == ordinary().tags("").config()
@@ -111,7 +117,7 @@ fn a_vm_gets_its_memory_back_without_quorum_while_its_release_waits() {
 
 #[test]
 fn a_vm_gets_its_memory_back_while_high_availability_is_frozen() {
-    let (node, daemon) = reduced(ordinary());
+    let (node, daemon) = reduced(prepared());
     let ha = |state: &str| {
         let status =
             format!(r#"{{"service_status":{{"vm:101":{{"state":"{state}","node":"pve1"}}}}}}"#);
@@ -122,13 +128,12 @@ fn a_vm_gets_its_memory_back_while_high_availability_is_frozen() {
     rise(&node);
     assert_eq!(in_file(&node), Some(1536));
     ha("started");
-    catches_up(&node, daemon, &ordinary());
+    catches_up(&node, daemon, &prepared());
 }
 
 #[test]
 fn a_vm_gets_its_memory_back_while_etc_pve_hangs() {
-    let prepared = ordinary().memory(6144).balloon(OWN).set("shares", 0);
-    let (node, daemon) = reduced(prepared);
+    let (node, daemon) = reduced(prepared());
     // Each round of the cluster and each return of memory opens this file, which blocks for a pipe.
     let pause = node.path("etc/pve/vm-autoscale/pause");
     fs::create_dir_all(node.path("etc/pve/ha")).unwrap();
@@ -145,7 +150,7 @@ fn a_vm_gets_its_memory_back_while_etc_pve_hangs() {
 
 #[test]
 fn a_slow_qm_neither_delays_returning_memory_nor_takes_it_back() {
-    let (node, daemon) = reduced(ordinary());
+    let (node, daemon) = reduced(prepared());
     node.faults("- {command: qm, args: set 101, do: hang}\n");
     node.agent(["hint", "101", "--memory", "2GiB"]).succeeded();
     eventually("the command for the file runs", || !node.fired().is_empty());
@@ -161,12 +166,12 @@ fn a_slow_qm_neither_delays_returning_memory_nor_takes_it_back() {
     daemon.kill_commands();
     node.agent(["hint", "101", "--memory", "3584MiB"])
         .succeeded();
-    catches_up(&node, daemon, &ordinary());
+    catches_up(&node, daemon, &prepared());
 }
 
 #[test]
 fn a_late_update_of_the_file_does_not_undo_a_newer_shrink() {
-    let (node, daemon) = reduced(ordinary());
+    let (node, daemon) = reduced(prepared());
     node.faults("- {command: qm, args: set 101, times: 1, do: delay, seconds: 12}\n");
     node.agent(["hint", "101", "--memory", "3GiB"]).succeeded();
     eventually("the command for the file runs", || !node.fired().is_empty());
@@ -203,9 +208,9 @@ fn a_pause_names_the_guests_below_their_size_and_returns_memory_to_one_that_runs
         paused.contains("VM 101 (vm101) has 1.5 GiB of its 4 GiB"),
         "{paused}"
     );
-    assert!(paused.contains("One exception"), "{paused}");
+    assert!(paused.contains("gets its configured size back"), "{paused}");
     rise(&node);
-    assert_eq!(in_file(&node), Some(1536));
+    assert_eq!(in_file(&node), None);
 }
 
 #[test]

@@ -182,11 +182,19 @@ fn a_grown_vm_counts_with_its_plugged_memory_while_it_arrives() {
 }
 
 #[test]
-fn an_auto_ballooned_vm_gets_zero_shares_before_anything_is_plugged() {
+fn an_auto_ballooned_vm_loses_its_minimum_before_anything_is_plugged() {
     let node = Node::with([stock().balloon(3800)]);
     let _daemon = node.with_virtio_mem();
     eventually("the guest is tested", || node.vm(101).requested_mib > 0);
-    assert_eq!(next(&node, "shares").as_deref(), Some("0"));
+    assert_eq!(
+        [next(&node, "balloon"), next(&node, "shares")],
+        [None, None]
+    );
+    // A new minimum is no size, so the VM goes on growing.
+    node.qm(["set", "101", "--balloon", "2048"]).succeeded();
+    eventually("the agent takes over again", || {
+        next(&node, "balloon").is_none()
+    });
     node.rise_to(5000.0);
     assert_eq!(next(&node, "memory").as_deref(), Some("4096"));
 }

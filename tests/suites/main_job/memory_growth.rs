@@ -155,7 +155,8 @@ fn the_range_line_says_what_the_node_can_back_until_the_neighbour_has_a_range() 
     daemon.eventually("the line names the step", |state| {
         line(state).contains("of the 4 GiB that you allow, because the node has no more to spare. Run `vm-autoscale manage --all --min-memory 50%`")
     });
-    node.agent(["manage", "--all", "--min-memory", "50%"]).succeeded();
+    node.agent(["manage", "--all", "--min-memory", "50%"])
+        .succeeded();
     daemon.eventually("the range has memory behind it", |state| {
         line(state).contains("can reach the 4 GiB that you allow")
     });

@@ -142,19 +142,18 @@ fn the_backup_of_a_stopped_vm_is_no_start() {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn a_file_that_an_earlier_version_has_reduced_is_restored_while_the_vm_stays_reduced() {
-    let node = node([ordinary(101), ordinary(102).stopped()]);
-    let config = node.read("etc/vm-autoscale/config.yaml");
-    node.write_config(&format!(
-        "{QUICK}{GIVES_BACK}    memory: {{min: 2560MiB, low: 40%}}\n"
-    ));
-    let daemon = node.daemon();
-    eventually("the file has followed", || {
-        node.conf(101).contains("balloon: 2560\n")
+    let node = node([ordinary(101).balloon(2560).set("shares", 0), ordinary(102)]);
+    let intent = |value: u64| serde_json::json!({"from": value, "to": value, "at": "2026-12-01T00:00:00.000Z"});
+    let facts = serde_json::json!({
+        "version": 1, "owner": "pve1", "term": 1, "written": "2026-12-01T00:00:00.000Z", "uuid": null,
+        "baseline": {
+            "kind": "qemu", "max_vcpus": node.vm(101).vcpus, "vcpus": null, "balloon": null, "shares": null, "cpulimit": null, "memory": SIZE,
+            "intents": {"balloon": intent(2560), "shares": intent(0)},
+        },
+        "changes": {}, "change_minutes": [], "learned": null,
     });
-    assert!(daemon.stop().success());
-
-    node.qm(["start", "102"]).succeeded();
-    node.write_config(&config);
+    std::fs::create_dir_all(node.path("etc/pve/vm-autoscale/vms")).unwrap();
+    node.write("etc/pve/vm-autoscale/vms/101.json", &facts.to_string());
     let daemon = node.daemon();
     eventually("the file is as configured", || {
         assert!(node.vm(101).balloon_target_mib < SIZE);

@@ -437,9 +437,14 @@ fn a_backup_job_in_qemu_is_no_need_of_the_guest() {
 #[ignore = "needs QEMU, busybox, cpio and a kernel in target/guest"]
 fn a_reduced_guest_gets_its_memory_back_during_a_backup_and_the_file_follows() {
     let turn = turn();
-    let vm = Vm::new(101).cores(1).without_hotplug().without("balloon");
+    // Only the file of a VM with a ceiling follows its balloon.
+    let vm = Vm::new(101)
+        .cores(1)
+        .without_hotplug()
+        .balloon(1984)
+        .set("shares", 0);
     let (node, mut guest) = booted(vm.memory(2048).real(&turn));
-    node.write_config(&MEMORY.replace("min: 512MiB, max: 16GiB", "min: 1GiB"));
+    node.write_config(&MEMORY.replace("min: 512MiB, max: 16GiB", "min: 1GiB, max: 1984MiB"));
     let daemon = node.daemon();
     eventually("the guest is small, also in its file", || {
         actual(&node) == 1024 && node.conf(101).contains("balloon: 1024\n")

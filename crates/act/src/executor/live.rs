@@ -391,14 +391,19 @@ impl Executor {
                 FileUpdate::DeleteMinimum
                 | FileUpdate::RestoreBalloon
                 | FileUpdate::RestoreVcpus => {
-                    self.edit_file(vm, move |guest, files, runs| match update {
-                        FileUpdate::DeleteMinimum => guest.delete_minimum(files, clock::now()),
-                        FileUpdate::RestoreBalloon => guest.restore_balloon(files, clock::now()),
-                        // The VM has started meanwhile, and the next decision plugs its vCPUs.
-                        _ if runs => Ok(()),
-                        _ => guest.restore_vcpus(files, clock::now()),
-                    })
-                    .await?;
+                    let edits = self
+                        .edit_file(vm, move |guest, files, runs| match update {
+                            FileUpdate::DeleteMinimum => guest.delete_minimum(files, clock::now()),
+                            FileUpdate::RestoreBalloon => {
+                                guest.restore_balloon(files, clock::now())
+                            }
+                            // The VM has started meanwhile, and the next decision plugs its vCPUs.
+                            _ if runs => Ok(Vec::new()),
+                            _ => guest.restore_vcpus(files, clock::now()),
+                        })
+                        .await?;
+                    let by_hand = edits.into_iter().filter_map(|edit| edit.by_hand(vm, true));
+                    setter.edits_found().extend(by_hand);
                     setter.update_line(vm, Occasion::AfterCommand).await;
                     return Ok(());
                 }

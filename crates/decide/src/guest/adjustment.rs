@@ -194,11 +194,13 @@ impl Evaluation<'_> {
         configured: Size,
         learned: &Learned,
     ) -> Size {
+        // A boot is a rise too, but the node has not granted the size with which the VM has started.
+        let is_new =
+            is_starting(vm) && !learned.state(vm.id, Resource::Memory).balloon.is_agents(vm);
         let rises = method.method.resource() == Resource::Memory
             && self.rises(vm, learned)
             && !self.node.is_below_reserve
-            // A boot is a rise too, but the node has no memory for the rest of its size yet.
-            && !is_starting(vm);
+            && !is_new;
         if rises && !self.node.is_running_out {
             method.allocation
         } else if rises || self.snapshot.cluster.pause.is_some() {

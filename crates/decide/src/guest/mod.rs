@@ -213,6 +213,13 @@ impl<'a> Evaluation<'a> {
             proposal.may_borrow = self.host.memory_overcommit == MemoryOvercommit::Auto
                 && proposal.verdict.method == Some(live::memory_method(vm));
             let occupied = vm.memory.resident.get().unwrap_or_default();
+            let has = proposal
+                .verdict
+                .allocation
+                .get()
+                .map_or(Size::ZERO, Size::from);
+            let within_size = has.min(vm.configured_options.most_memory().into());
+            proposal.untouched = (within_size - occupied.into()).max(Size::ZERO);
             proposal.has_range = self.has_range;
             proposal.is_auto_ballooned =
                 vm.power == Power::Running && vm.memory.auto_ballooning().can_lower();

@@ -69,6 +69,8 @@ pub(crate) struct Proposal {
     pub(crate) rises: bool,
     /// See [`super::live::growth`]. Zero for CPU.
     pub(crate) growth: Size,
+    /// The memory within its configured size that the guest has, and does not occupy. Zero for CPU.
+    pub(crate) untouched: Size,
     /// See [`vm_autoscale_model::VmSettings::memory_that_vcpus_follow`]. `None` for memory.
     pub(crate) follows_memory: Option<Mib>,
     /// The memory that the guest occupies, and can give up for the growth of another.
@@ -186,6 +188,7 @@ impl Proposal {
             is_auto_ballooned: false,
             rises: false,
             growth: Size::ZERO,
+            untouched: Size::ZERO,
             follows_memory: None,
             lendable: Size::ZERO,
             resting_size: None,
@@ -216,6 +219,12 @@ impl Proposal {
             Demand::Growth => self.starved || self.rises,
             Demand::Headroom | Demand::Announced | Demand::Extra => false,
         })
+    }
+
+    /// Whether the guest has growth, gets some now, or waits for it.
+    pub(crate) fn is_growing(&self) -> bool {
+        self.planned_growth() > Size::ZERO
+            || self.refused.is_some_and(|it| it.demand == Demand::Growth)
     }
 
     /// The memory above its configured size that the guest has after the planned change.

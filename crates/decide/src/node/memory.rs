@@ -28,7 +28,7 @@ use crate::learned::{BalloonState, Learned};
 use crate::readings::{
     is_starting, pending_growth, pending_release, remaining_changes, running, unselected,
 };
-use crate::tuning::{ARRIVAL_FILLS, FREED_DURING_START, KVM_BALLOON_FREES, SLACK};
+use crate::tuning::{ARRIVAL_FILLS, FREED_DURING_START, KVM_BALLOON_FREES, SLACK, WORTHWHILE};
 use terms::Terms;
 
 /// The memory of the node in this tick. Free amounts are above the reserve, and negative below it.
@@ -315,7 +315,8 @@ impl NodeMemory {
             has_waiting_need: self.has_waiting_need,
             sizes_fit: self.sizes_fit(),
             displaces_auto_ballooned: self.displaces_auto_ballooned,
-            has_growth: self.growth.in_use > Size::ZERO,
+            // A balloon at rest can be a step above the configured size.
+            has_growth: self.growth.in_use >= WORTHWHILE.into(),
             pvestatd_share: self.pvestatd_share,
         }
     }

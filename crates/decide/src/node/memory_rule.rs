@@ -104,7 +104,11 @@ pub(crate) fn apply(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
     let has_growth = memory.growth.in_use + for_growth > Size::ZERO;
     let mut set_aside = memory.set_aside;
     if has_growth {
-        let amount = (memory.for_auto_ballooned() - memory.buffer).max(Size::ZERO);
+        // VMs give no more for this than the growth has taken.
+        let reclaimed: Size = proposals.iter().map(|p| p.reclaimed).sum();
+        let without_growth = memory.free_after_shrinks() - reclaimed + memory.growth.in_use;
+        let amount =
+            (memory.for_auto_ballooned().min(without_growth) - memory.buffer).max(Size::ZERO);
         kept_free.push((
             Rank::Priority(
                 Reverse(lowest_with_growth(proposals)),
@@ -134,8 +138,16 @@ pub(crate) fn apply(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
     }
     let floors = if memory.sizes_fit() {
         floors(&guests, Size::INFINITE, &[])
-    } else if has_growth || guests.iter().any(|it| it.proposal.planned_growth() > Size::ZERO) {
-        floors(&guests, free_without_growth + planned, &for_configured(buffer))
+    } else if has_growth
+        || guests
+            .iter()
+            .any(|it| it.proposal.planned_growth() > Size::ZERO)
+    {
+        floors(
+            &guests,
+            free_without_growth + planned,
+            &for_configured(buffer),
+        )
     } else {
         vec![Size::ZERO; guests.len()]
     };
@@ -195,7 +207,7 @@ fn awaited_growth(proposals: &[&mut Proposal], memory: &NodeMemory) -> Vec<(Rank
     let refused = refused.filter(|(_, request)| request.demand == Demand::Growth);
     let mut awaited = Size::ZERO;
     let part = |(priority, request): (u32, Request)| {
-        let left = memory.for_growth(priority, proposals, deflatable(proposals)) - awaited;
+        let left = memory.for_growth(priority, proposals, kept_from_growth(proposals)) - awaited;
         let amount = request.extra.min(left).max(Size::ZERO);
         awaited += amount;
         (Rank::Priority(Reverse(priority), Purpose::Growth), amount)
@@ -205,10 +217,7 @@ fn awaited_growth(proposals: &[&mut Proposal], memory: &NodeMemory) -> Vec<(Rank
 
 /// The lowest priority of the guests that have growth, or wait for it.
 fn lowest_with_growth(proposals: &[&mut Proposal]) -> u32 {
-    let waits = |p: &Proposal| p.refused.is_some_and(|it| it.demand == Demand::Growth);
-    let grown = proposals
-        .iter()
-        .filter(|p| p.planned_growth() > Size::ZERO || waits(p));
+    let grown = proposals.iter().filter(|p| p.is_growing());
     grown.map(|p| p.priority).min().unwrap_or_default()
 }
 
@@ -417,7 +426,7 @@ pub(crate) fn capacity_for(
         Demand::Announced => (memory.uncommitted(), memory.untouched),
         Demand::Growth => {
             let (uncommitted, committed) = capacity_for(Demand::Extra, priority, proposals, memory);
-            let owed = deflatable(proposals);
+            let owed = kept_from_growth(proposals);
             let idle =
                 (memory.for_growth(priority, proposals, owed)).min(memory.for_growth_now(owed));
             if idle >= memory.available {
@@ -442,6 +451,12 @@ pub(crate) fn capacity_for(
             )
         }
     }
+}
+
+/// The available memory that no growth can rest on. A guest fills its configured size before it fills its growth.
+fn kept_from_growth(proposals: &[&mut Proposal]) -> Size {
+    let grown = proposals.iter().filter(|p| p.is_growing());
+    deflatable(proposals) + grown.map(|p| p.untouched).sum()
 }
 
 /// A VM with `deflate-on-oom` can take its ceiling at any time, so only its own scale-up gets that memory.

@@ -129,6 +129,18 @@ fn growth_gets_only_memory_that_is_free_also_in_the_first_hour() {
 }
 
 #[test]
+fn growth_never_rests_on_the_untouched_memory_of_the_growing_guest() {
+    let mut node = without_ranges();
+    node.touched[0] = 2 * GIB;
+    rise(&mut node, 0, 13 * GIB);
+    assert!(
+        node.sizes().iter().sum::<u64>() <= node.capacity,
+        "{:?}",
+        node.sizes()
+    );
+}
+
+#[test]
 fn the_growth_of_a_finished_job_goes_back_within_half_a_minute_only_if_a_neighbour_lacks_memory() {
     for (capacity, stays) in [(49 * GIB, false), (62 * GIB, true)] {
         let mut node = just_fitting();

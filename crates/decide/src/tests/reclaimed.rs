@@ -218,7 +218,11 @@ fn a_vm_without_a_ceiling_never_keeps_a_balloon_with_which_a_copy_would_boot_sma
         (None, None, None),
         (None, Some(Mib(4096)), Some(FileUpdate::RestoreBalloon)),
         (Some(Mib(2048)), None, None),
-        (Some(Mib(2048)), Some(Mib(2048)), Some(FileUpdate::DeleteMinimum)),
+        (
+            Some(Mib(2048)),
+            Some(Mib(2048)),
+            Some(FileUpdate::DeleteMinimum),
+        ),
     ] {
         let mut harness = reclaimed(3900);
         let options = &mut harness.vm(101).configured_options;
@@ -229,7 +233,11 @@ fn a_vm_without_a_ceiling_never_keeps_a_balloon_with_which_a_copy_would_boot_sma
         harness.tick();
         wait(&mut harness, 30);
         let updates = harness.tick().reclaimed.file_updates;
-        assert_eq!(updates.first().map(|(_, update)| *update), update, "{configured:?} {in_file:?}");
+        assert_eq!(
+            updates.first().map(|(_, update)| *update),
+            update,
+            "{configured:?} {in_file:?}"
+        );
     }
 }
 

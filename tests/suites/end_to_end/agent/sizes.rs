@@ -196,7 +196,9 @@ fn memory_follows_need_and_the_takeover_is_reported_once() {
     });
     assert_eq!(node.vm(101).oom_kills, 0);
     daemon.says("stored the options");
-    eventually("the file follows", || node.conf(101).contains("shares: 0"));
+    eventually("pvestatd skips the VM", || {
+        !node.conf(101).contains("balloon: ")
+    });
     let log = log_of(&node, daemon);
     assert_eq!(
         log.matches("stored the options before the first change: ")

@@ -115,8 +115,7 @@ fn a_release_of_all_vms_ends_although_the_process_of_another_vm_hangs() {
     let daemon = node.daemon();
     for vm in [101, 103] {
         eventually("the VM is reduced", || {
-            node.conf(vm).contains("balloon: 3072\n")
-                && code(&daemon, vm, "memory") != "in_progress"
+            node.vm(vm).balloon_mib == 3072 && code(&daemon, vm, "memory") != "in_progress"
         });
     }
     daemon.stop();

@@ -150,8 +150,10 @@ fn a_release_empties_a_balloon_that_the_configuration_never_had() {
     let node = Node::with([Vm::new(101).without("balloon").uses_memory(300.0)]);
     let before = BTreeMap::from([(101, lines(&node.conf(101)))]);
     node.write_config(RESTLESS);
-    die_at(&node, "shares", "unrecorded");
-    eventually("the balloon moves", || node.vm(101).balloon_mib < 4096);
+    let daemon = node.daemon();
+    crate::hand::applied(&daemon, 101, "memory");
+    daemon.crash();
+    assert!(node.vm(101).balloon_mib < 4096);
     node.write_config(RECOMMENDS);
     all_is_as_it_was(&node, &before);
     eventually("the guest has all memory", || {

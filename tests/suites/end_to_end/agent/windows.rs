@@ -42,7 +42,7 @@ fn a_start_of_the_agent_changes_no_ballooned_windows_and_a_scale_up_raises_no_ne
     }
     let log = log_of(&node, daemon);
     let changes = log.lines().filter(|line| line.contains(" → "));
-    let before_stop = changes.filter(|line| !line.contains("paused or stopped agent"));
+    let before_stop = changes.filter(|line| !line.contains("does not use this memory above"));
     assert_eq!(before_stop.count(), 1, "{log}");
 }
 

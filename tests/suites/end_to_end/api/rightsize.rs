@@ -147,7 +147,7 @@ fn a_release_restores_the_new_size_of_a_reduced_vm_before_and_after_its_power_cy
     node.write_config(REDUCES);
     let (before, daemon) = ([101, 102].map(|vm| node.conf(vm)), node.daemon());
     for vm in [101, 102] {
-        eventually("the VM is reduced", || node.conf(vm).contains("shares: 0"));
+        crate::hand::applied(&daemon, vm, "memory");
         let path = format!("guests/qemu/{vm}/rightsize");
         let refused = done(&node, "POST", &path, json!({"memory": 512}));
         assert!(

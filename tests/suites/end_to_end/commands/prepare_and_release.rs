@@ -99,7 +99,7 @@ fn release_puts_everything_back_and_the_vm_is_left_alone() {
     node.write_config(QUICK);
     let daemon = node.daemon();
     eventually("the agent scales it", || {
-        node.vm(101).vcpus >= 4 && node.conf(101).contains("shares: 0")
+        node.vm(101).vcpus >= 4 && !node.conf(101).contains("balloon: ")
     });
     let run = node.agent(["release", "101"]).succeeded();
     assert!(run.stdout.contains("no longer managed"), "{}", run.stdout);

@@ -69,7 +69,9 @@ fn a_command_that_repairs_shares_takes_back_the_unneeded_memory_from_auto_balloo
 fn the_agent_repairs_its_values_after_a_playbook_and_after_terraform() {
     let node = prepared([plain(101).cpu(3.8), plain(102)]);
     let daemon = started(&node);
-    eventually("VM 101 has grown", || node.vm(101).vcpus == 4);
+    eventually("VM 101 has grown as far as its memory can", || {
+        node.vm(101).vcpus == 3
+    });
     crate::hand::applied(&daemon, 101, "cpu");
 
     run(&node, "pause");
@@ -92,7 +94,7 @@ fn the_agent_repairs_its_values_after_a_playbook_and_after_terraform() {
     run(&node, "resume");
     daemon.says("VM 101: vcpus is above the new cores");
     daemon.says("VM 102: shares: 0 was deleted");
-    assert_eq!(node.vm(101).vcpus, 4, "the running guest keeps its vCPUs");
+    assert_eq!(node.vm(101).vcpus, 3, "the running guest keeps its vCPUs");
     assert!(node.conf(102).contains("shares: 0\n"));
     power_cycle(&node, 101);
     assert_eq!(node.vm(101).vcpus, 2);
@@ -175,12 +177,10 @@ fn a_reduced_vm_that_gets_memory_hotplug_starts_with_an_empty_balloon() {
     let node = Node::with([plain(101).uses_memory(200.0)]);
     reduce(&node);
     let daemon = started(&node);
-    eventually("the VM is reduced", || {
-        node.conf(101).contains("balloon: 3072\n")
-    });
+    eventually("the VM is reduced", || node.vm(101).balloon_mib == 3072);
     crate::hand::applied(&daemon, 101, "memory");
     qm(&node, "set 101 --numa 1 --hotplug memory");
-    daemon.says("the guest may boot without its DIMMs");
+    decides(&daemon, 3);
     daemon.stop();
     assert_eq!(node.vm(101).balloon_target_mib, 3072);
     power_cycle(&node, 101);

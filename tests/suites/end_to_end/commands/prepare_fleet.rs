@@ -273,12 +273,13 @@ fn a_shrunk_vm_is_prepared_for_its_configured_size() {
     node.write_config(&format!("{QUICK}    memory: {{max: 75%}}\n"));
     let daemon = started(&node);
     eventually("the VM is at its maximum", || {
-        node.conf(101).contains("balloon: 3072\n")
+        node.vm(101).balloon_mib == 3072
     });
     daemon.stop();
     node.write_config(LIMITS);
-    assert!(set_pending(&node, "prepare 101 --yes").contains("--memory 6144\n"));
-    assert!(node.conf(101).contains("balloon: 3072\n"));
+    let text = set_pending(&node, "prepare 101 --yes");
+    assert!(text.contains("--memory 6144"), "{text}");
+    assert_eq!(node.vm(101).balloon_target_mib, 3072);
     power_cycle(&node, 101);
     run(&node, "release 101");
     let config = node.conf(101);

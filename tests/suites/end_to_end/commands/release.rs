@@ -17,7 +17,7 @@ fn guests_of_the_configuration_stay_released_after_a_restart_until_manage() {
     let busy = Vm::new(101).without("tags").cores(8).vcpus(1).cpu(2.5);
     let node = Node::with([busy, Vm::new(102).without("tags"), Vm::new(103)]);
     node.write_config(&format!(
-        "{QUICK}    memory: {{method: off}}\nselect: {{vms: [101-199]}}\n"
+        "{QUICK}    memory: {{method: off}}\nselect: {{vms: [101, 102-199]}}\n"
     ));
     let untouched = node.conf(102);
     let daemon = node.daemon();
@@ -151,4 +151,28 @@ fn the_emergency_stop_works_while_the_data_directory_takes_no_file() {
     node.agent(["resume"]).succeeded();
     daemon.eventually("the pause has ended", |state| state["pause"].is_null());
     fs::set_permissions(&data, Permissions::from_mode(0o700)).unwrap();
+}
+
+#[test]
+fn a_guest_of_a_group_keeps_its_cpu_limit_until_manage_names_it() {
+    let capped = |id| {
+        Vm::new(id)
+            .without("tags")
+            .vcpus(4)
+            .set("cpulimit", 1)
+            .cpu(3.0)
+    };
+    let node = Node::with([capped(101), capped(102)]);
+    node.write_config(&format!("{QUICK}select: {{vms: [100-101]}}\n"));
+    let daemon = node.daemon();
+    manages(&daemon, &[101]);
+    node.agent(["manage", "--all"]).succeeded();
+    manages(&daemon, &[101, 102]);
+    crate::hand::decides(&daemon, 8);
+    assert_eq!([101, 102].map(|vm| node.vm(vm).cpu_limit), [Some(1.0); 2]);
+
+    for vm in [101, 102] {
+        node.agent(["manage", &vm.to_string()]).succeeded();
+        eventually("the VM grows", || node.vm(vm).cpu_limit != Some(1.0));
+    }
 }

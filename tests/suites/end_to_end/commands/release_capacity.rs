@@ -31,9 +31,7 @@ profiles:
     let daemon = node.daemon();
     eventually("the VMs are reduced", || sizes(&node) == [REDUCED; 4]);
     for vm in VMS {
-        eventually("the file has followed", || {
-            node.conf(vm).contains(&format!("balloon: {REDUCED}\n"))
-        });
+        crate::hand::applied(&daemon, vm, "memory");
     }
     // A VM counts with all its memory from a change until its monitor has answered again.
     daemon.eventually("the agent has read the new sizes", |state| {

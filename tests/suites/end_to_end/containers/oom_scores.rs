@@ -65,7 +65,7 @@ fn all_processes_of_a_grown_container_are_raised_only_while_the_node_can_run_out
     decides(&daemon, 3);
     assert_eq!(database.score(), "0");
 
-    fill_node(50 * 1024);
+    fill_node(56 * 1024);
     eventually("the database is raised", || database.score() == "823");
     let job = Process::start(&node, 4_000_002);
     eventually("a new process follows", || job.score() == "823");

@@ -78,7 +78,7 @@ vms: {101: {cpu: {min: 6, max: 6}, memory: {min: 5GiB, max: 5GiB}}}
     );
     let daemon = node.daemon();
     eventually("the VM has the sizes of the copies", || {
-        node.conf(101).contains("balloon: 5120\n")
+        node.vm(101).balloon_mib == 5120 && !node.conf(101).contains("balloon: ")
     });
     applied(&daemon, 101, "cpu");
     applied(&daemon, 101, "memory");
@@ -88,9 +88,21 @@ vms: {101: {cpu: {min: 6, max: 6}, memory: {min: 5GiB, max: 5GiB}}}
         let line = line.and_then(|line| Some(line.split_once(" set%3A")?.0.to_owned()));
         line.unwrap_or_else(|| panic!("{config}"))
     };
-    // The recorded copies have the line without a version.
-    let versioned = line(recorded!("source")).replace("%3A ", "%3A version=1 ");
+    // The recorded copies have the line without a version, and an agent that set `shares`.
+    let versioned = line(recorded!("source"))
+        .replace("%3A ", "%3A version=1 ")
+        .replace(" shares=", "");
     assert_eq!(line(&node.conf(101)), versioned);
+
+    // The source confirms them only if an agent has written their balloon to its file too, as earlier releases did.
+    daemon.stop();
+    let path = "etc/pve/vm-autoscale/vms/101.json";
+    let mut facts: serde_json::Value = serde_json::from_str(&node.read(path)).unwrap();
+    facts["baseline"]["reach"]["balloon"] = serde_json::json!([5120, null]);
+    facts["baseline"]["reach"]["shares"] = serde_json::json!([0, 0]);
+    node.write(path, &facts.to_string());
+    let daemon = node.daemon();
+    decides(&daemon, 2);
 
     let copies = [
         recorded!("clone"),

@@ -101,10 +101,12 @@ fn each_edit_is_reported_once_and_release_restores_the_edited_value() {
     let daemon = node.daemon();
     applied(&daemon, 101, "cpu");
     applied(&daemon, 102, "memory");
-    eventually("the file follows", || node.conf(102).contains("shares: 0"));
+    eventually("pvestatd skips the VM", || {
+        !node.conf(102).contains("balloon: ")
+    });
     // Several steps for PVE: it plugs one vCPU after the other, and writes each down.
     node.qm(["set", "101", "--vcpus", "8"]).succeeded();
-    // pvestatd moves the balloon from now on, which is not a manual change.
+    // The weight counts again once the minimum is back.
     node.qm(["set", "102", "--shares", "500"]).succeeded();
     // Only pvestatd's lower limit: in QEMU nothing moves.
     node.qm(["set", "103", "--balloon", "3000"]).succeeded();
@@ -125,7 +127,7 @@ fn each_edit_is_reported_once_and_release_restores_the_edited_value() {
     decides(&daemon, 20);
     for (vm, what) in [
         (101, "vcpus was changed by hand"),
-        (102, "shares was changed by hand, 0 → 500"),
+        (102, "shares was changed by hand, unset → 500"),
         (103, "balloon was changed by hand, 2 GiB → 2.93 GiB"),
         (104, "memory was changed by hand, 4 GiB → 6 GiB"),
     ] {

@@ -179,7 +179,11 @@ fn only_a_limit_of_root_causes_a_preparation() {
 fn memory_is_prepared_when_the_driver_of_an_unknown_system_reports() {
     let node = large_node([Vm::stock(101).without("ostype").stopped()]);
     let daemon = start(&node, FILE);
-    await_line(&daemon, 101, "CPU can reach 2 of the 8 cores that you allow: vCPUs grow only by the same factor as the memory");
+    await_line(
+        &daemon,
+        101,
+        "CPU can reach 2 of the 8 cores that you allow: vCPUs grow only by the same factor as the memory",
+    );
     await_line(&daemon, 101, "set `ostype: l26`");
     qm(&node, "start 101");
     await_line(

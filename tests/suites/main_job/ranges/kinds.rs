@@ -163,7 +163,10 @@ fn scale_all_kinds(way: Way) {
         await_line(
             &daemon,
             id,
-            &format!("CPU can reach 2 of the {} cores that you allow. Run `qm reboot {id}`.", max_cpu(id)),
+            &format!(
+                "CPU can reach 2 of the {} cores that you allow. Run `qm reboot {id}`.",
+                max_cpu(id)
+            ),
         );
         qm(&node, &format!("reboot {id}"));
     }
@@ -185,7 +188,11 @@ fn scale_all_kinds(way: Way) {
         got.cores <= 2.1 && (*size..size + max / 44 + 256).contains(&got.memory)
     };
     for guest @ (id, ..) in &guests {
-        await_line(&daemon, *id, &format!("CPU can reach the {} cores that you allow.", max_cpu(*id)));
+        await_line(
+            &daemon,
+            *id,
+            &format!("CPU can reach the {} cores that you allow.", max_cpu(*id)),
+        );
         eventually(&format!("{way:?}: guest {id} boots with its size"), || {
             is_back(guest)
         });

@@ -50,6 +50,15 @@ fn the_oom_killer_ends_the_largest_qemu_and_counts_it() {
 }
 
 #[test]
+fn a_raised_oom_score_outweighs_a_larger_qemu() {
+    let node = Node::shaped(small, [plain(101, 7000.0), plain(102, 1000.0)]);
+    let pid = node.read("run/qemu-server/102.pid");
+    node.write(&format!("proc/{}/oom_score_adj", pid.trim()), "990");
+    node.set_load(102, |load| load.memory_mib = 4000.0.into());
+    assert_eq!(node.killed(), [102]);
+}
+
+#[test]
 fn without_the_killer_the_node_overflows_and_has_nothing_available() {
     let shape = |scenario: &mut Scenario| {
         small(scenario);

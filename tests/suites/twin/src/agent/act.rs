@@ -482,9 +482,13 @@ impl Executor {
                         FileUpdate::RestoreBalloon => OwnedConfig::restore_balloon,
                         _ => OwnedConfig::delete_minimum,
                     };
-                    OwnedConfig::read(&world.files, &node(), change.vm)
+                    let edits = OwnedConfig::read(&world.files, &node(), change.vm)
                         .and_then(|guest| restore(&guest, &world.files, moment(now)))
                         .map_err(|why| skipped(why.to_string()))?;
+                    let by_hand = edits
+                        .into_iter()
+                        .filter_map(|edit| edit.by_hand(change.vm, true));
+                    self.edits.extend(by_hand);
                     world.read_config(id);
                     update_notes(world, id, &Occasion::AfterCommand);
                     return Err(Outcome::Applied);
