@@ -132,7 +132,7 @@ impl Context {
                 ..
             } = self.clone();
             // A VM whose monitor does not answer counts with the size in its file.
-            let reduced = super::offline::reduced_vms(&layout, &node).await;
+            let reduced = super::offline::still_reduced_vms(&layout, &node).await;
             let read = pools::PLANS.run(move || {
                 let mut account = account_without_daemon(&layout, &node, &settings)?;
                 account.count_balloons(&reduced?);

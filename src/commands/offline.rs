@@ -322,6 +322,22 @@ pub(crate) async fn reduced_vms(
     Ok(queries.join_all().await.into_iter().flatten().collect())
 }
 
+/// Those of [`reduced_vms`] that no release has ended. The balloon of a released VM can still be on its way up.
+///
+/// # Errors
+/// The list of VMs cannot be read.
+pub(crate) async fn still_reduced_vms(
+    layout: &Layout,
+    node: &NodeName,
+) -> Result<BTreeMap<VmId, Mib>, String> {
+    let (files, mut reduced) = (
+        Mounted::new(layout.clone()),
+        reduced_vms(layout, node).await?,
+    );
+    reduced.retain(|vm, _| matches!(VmFacts::read(&files, *vm), Ok(Some(_))));
+    Ok(reduced)
+}
+
 /// The settings that `prepare` would make. This only reads data, so it needs no lock.
 ///
 /// # Errors

@@ -115,7 +115,8 @@ impl VmSettings {
     pub fn memory_that_vcpus_follow(&self, configured: &ConfiguredOptions) -> Option<Mib> {
         self.maximum(Resource::Cpu, configured)?;
         let max = Mib::from_f64(self.maximum(Resource::Memory, configured)?.value());
-        (max > configured.most_memory()).then_some(max)
+        let is_scaled = self.memory.method != crate::MemoryMethod::Off;
+        (is_scaled && max > configured.most_memory()).then_some(max)
     }
 
     /// The highest maximum of `resource` that is set for a guest with the options `configured`, also in a window of the

@@ -14,7 +14,9 @@ fn shortfall(layout: &Layout, waiting: &[VmId]) -> Result<(Mib, Vec<VmRef>), Str
     let node = vm_autoscale_pve::node_name(layout).map_err(|e| e.to_string())?;
     let (settings, _) = offline::settings_for_release(layout).map_err(|e| e.to_string())?;
     let mut account = account_without_daemon(layout, &node, &settings)?;
-    account.count_balloons(&crate::cli::block_on(offline::reduced_vms(layout, &node))??);
+    account.count_balloons(&crate::cli::block_on(offline::still_reduced_vms(
+        layout, &node,
+    ))??);
     let files = Mounted::new(layout.clone());
     let read = |vm| OwnedConfig::read(&files, &node, vm).map_err(|e| e.to_string());
     for vm in waiting {

@@ -4,7 +4,7 @@ use crate::support;
 
 use support::command::Command;
 use support::scenario::{OtherSpec, Scenario};
-use support::{GIVES_BACK, LARGE_RESERVE, Node, QUICK, Vm, eventually};
+use support::{LARGE_RESERVE, Node, Vm, eventually};
 
 const SIZE: u64 = 4096;
 

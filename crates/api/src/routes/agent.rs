@@ -65,17 +65,14 @@ async fn description(_: Call, _: NoFields) -> ApiResult {
         .map_err(|e| ApiProblem::new(ProblemCode::Failed, e.to_string()))
 }
 
-/// The state without what the caller may not see. Proxmox VE exports the metrics of all guests to a user with Sys.Audit on `/`
-/// (pve-manager, API2/Cluster/MetricServer.pm: `export`), and the answer about failover needs that privilege too.
+/// The state without the guests that the caller may not see, and without the answer about failover unless it may see the cluster.
 async fn visible_state(call: &Call) -> Result<Arc<State>, ApiProblem> {
     let mut state = call.shared.state()?;
-    if call.has(&Right::on_cluster(&["Sys.Audit"])).await? {
-        return Ok(state);
-    }
+    let sees_cluster = call.has(&Right::on_cluster(&["Sys.Audit"])).await?;
     let viewer = call.viewer().await?;
     let shown = Arc::make_mut(&mut state);
     restrict_state(shown, &viewer);
-    shown.failover = None;
+    shown.failover.take_if(|_| !sees_cluster);
     if let Some(report) = &mut shown.report {
         let guests = &mut Arc::make_mut(report).guests;
         guests.retain(|guest| viewer.sees_guest(guest.vmid));

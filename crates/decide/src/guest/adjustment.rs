@@ -125,8 +125,8 @@ impl Evaluation<'_> {
             .filter(|size| method.shrinks_to(*size));
 
         let resting = self.resting_size(vm, method, range.top);
-        // Only an overcommitted node is likely to need the memory again.
-        let calm = if resource == Resource::Memory && self.node.sizes_fit {
+        // Memory that was taken for growth goes back soon. Only an overcommitted node is likely to need it again.
+        let calm = if self.node.sizes_fit && state.balloon.was_reclaimed_for_growth() {
             BETWEEN_STEPS
         } else {
             settings.cooldown.down.max(LEAST_CALM)

@@ -377,7 +377,9 @@ fn within_cpu_limit(mut method: UsableMethod, vm: &VmView) -> UsableMethod {
 /// Keeps all memory of `vm` at or above its `balloon`, unless the admin had set `balloon` to all memory.
 fn above_balloon_minimum(mut dimms: UsableMethod, vm: &VmView) -> UsableMethod {
     let all = vm.memory.configured.max(vm.configured_options.memory);
-    let configured = vm.memory.balloon.configured;
+    // The agent can have deleted the minimum, which a release must be able to restore.
+    let deleted = vm.configured_options.auto_ballooning().minimum();
+    let configured = vm.memory.balloon.configured.or(deleted);
     if let Some(least) = configured.filter(|least| Mib::ZERO < *least && *least < all) {
         let in_balloon = dimms.position - dimms.allocation;
         let lowest = dimms

@@ -48,8 +48,13 @@ impl Evaluation<'_> {
             .min(Cores::whole(self.widest.cpu_max.floor()).into());
         let more = method.allocation + method.grain();
         let is_reduced = more <= keeps;
-        let has_slot = proposal.verdict.max.is_some_and(|max| more <= max.into())
-            && self.host.cpu_overcommit.is_none();
+        // One more vCPU for a moment is safer than a lost one, so only a maximum of the admin forbids it.
+        let most = if self.vm_settings().cpu.max.is_some() {
+            proposal.verdict.max.map_or(Size::ZERO, Size::from)
+        } else {
+            method.ceiling
+        };
+        let has_slot = more <= most && self.host.cpu_overcommit.is_none();
         let has_failed = known.comes_back.is_some() || known.ignored.is_some();
         let plug = ((is_reduced || has_slot) && known.may_test(self.now))
             .then(|| self.grow(vm, &method, more, true, learned));

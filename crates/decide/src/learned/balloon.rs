@@ -27,7 +27,7 @@ use crate::tuning::{AT_REST, FILE_FOLLOWS_AFTER, FILE_FOLLOWS_UNKNOWN_AFTER, REC
 use crate::usage::Usage;
 use vm_autoscale_model::{
     Amount, ChangeResult, GuestKind, MemoryDemand, MemoryTarget, Method, Mib, Moment, Outcome,
-    OutcomeCause, Reason, Resource, SetBy, Size, VmView,
+    OutcomeCause, Reason, ReclaimCause, Resource, SetBy, Size, VmView,
 };
 
 /// The file of a VM that is back at its configured size has that value, which is less than a step of the balloon away.
@@ -420,6 +420,21 @@ impl BalloonState {
     pub(crate) fn has_reclaimed(&self, vm: &VmView) -> bool {
         let has = vm.memory.balloon.actual.get();
         has.is_some_and(|has| has + Mib(1) < size_at_start(vm)) && self.is_agents(vm)
+    }
+
+    /// Whether the agent's last shrink below the configured size was for the scale-up of another guest.
+    pub(crate) fn was_reclaimed_for_growth(&self) -> bool {
+        let reason = self
+            .target
+            .as_ref()
+            .and_then(|target| target.cause.as_ref());
+        matches!(
+            reason,
+            Some(Reason::ReclaimedForNode {
+                cause: Some(ReclaimCause::Growth),
+                ..
+            })
+        )
     }
 
     /// Whether the agent has set a size that the file is to get.

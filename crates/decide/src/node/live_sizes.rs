@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use vm_autoscale_model::{
-    Change, FileUpdate, GuestKind, Hold, LiveSize, Mib, Moment, Reason, Reclaimed, Resource, SetBy,
-    Size, Snapshot, VmView,
+    Change, FileUpdate, GuestKind, Hold, LiveSize, Method, Mib, Moment, Reason, Reclaimed,
+    Resource, SetBy, Size, Snapshot, VmView,
 };
 
 use super::memory::NodeMemory;
@@ -87,7 +87,8 @@ pub(crate) fn live_sizes(
             .is_some();
         let update = if vm.memory.auto_ballooning().can_raise() {
             // pvestatd sets a new target every ten seconds.
-            let is_live = own.iter().all(|change| change.method.moves_balloon());
+            let is_live = own.iter().all(|change| change.method.moves_balloon())
+                && proposal.verdict.method.is_some_and(Method::moves_balloon);
             let is_moved = (!own.is_empty() || state.balloon.set_by() == SetBy::Agent)
                 && !guest.only_plugs(&own)
                 || guest.awaits_shares();

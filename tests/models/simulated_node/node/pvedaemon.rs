@@ -4,8 +4,7 @@
 //! A login with a ticket instead of a password returns a new ticket (`pve-access-control`, `create_ticket_do`). A path
 //! that was not recorded has no privileges, except for root@pam, who has all. The file `var/lib/pve-sim/pvedaemon`
 //! causes faults: with `silent` there is no answer, with `lies` the answer is an HTML page, with `fails` it has the
-//! status 500, and `hides 101` removes all permissions on VM 101. `hides 101 and /` also removes those on `/` itself.
-//! `requires TEXT` refuses a caller whose ticket lacks TEXT.
+//! status 500, and `hides 101` removes all permissions on VM 101. `requires TEXT` refuses a caller whose ticket lacks TEXT.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -170,10 +169,6 @@ fn without(body: &str, hidden: Option<&str>) -> String {
     let (Some(id), Ok(mut answer)) = (hidden, serde_json::from_str::<Value>(body)) else {
         return body.to_owned();
     };
-    let (id, other_path) = id.split_once(" and ").unwrap_or((id, ""));
-    if let Some(privileges) = answer["data"].get_mut(other_path) {
-        *privileges = json!({});
-    }
     if let Some(guests) = answer["data"].as_array_mut() {
         let number = id.parse::<u64>().ok();
         guests.retain(|guest| guest["vmid"].as_u64() != number);

@@ -184,13 +184,7 @@ fn the_metrics_and_the_ledgers_table_have_only_the_guests_that_proxmox_ve_would_
     };
     let has_report = || text("metrics").contains("report_verdict{id=\"qemu/101\"");
 
-    // Sys.Audit on / is enough for the export of Proxmox VE.
     node.write("var/lib/pve-sim/pvedaemon", "hides 104");
-    let daemon = running(&node);
-    assert!(text("metrics").contains("payroll"));
-    daemon.stop();
-
-    node.write("var/lib/pve-sim/pvedaemon", "hides 104 and /");
     let _daemon = running(&node);
     eventually("the metrics have the report", has_report);
     assert!(node.agent(["metrics"]).stdout.contains("payroll"));

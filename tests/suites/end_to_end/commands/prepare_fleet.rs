@@ -118,16 +118,16 @@ fn two_limits_and_a_power_cycle_let_the_fleet_grow_and_all_of_it_is_undone() {
     });
     eventually("VM 117 and CT 204 are no longer starved", || {
         let vm = node.vm(117);
-        vm.cpu_used > 3.4 && vm.available_mib > 300.0 && node.ct(204).memory_mib > 2200.0
+        vm.vcpus_online == 3 && vm.available_mib > 300.0 && node.ct(204).memory_mib > 2200.0
     });
 
-    // The node is too small for all guests to grow at once. VM 107 is Windows, VM 109 an unknown system, and VM 110
-    // has passthrough.
+    // The node is too small for all guests to grow at once. VM 107 is Windows. VM 109 is an unknown system, and VM 110
+    // has passthrough, so their memory cannot grow, and their vCPUs follow that.
     before.keys().for_each(|id| load(&node, *id, 0.05, 100.0));
     let guests: Vec<_> = before
         .range(200..)
         .chain(before.range(..200))
-        .filter(|(id, _)| **id != 107)
+        .filter(|(id, _)| ![107, 109, 110].contains(*id))
         .collect();
     for group in guests.chunks(2) {
         for &(&id, &(cpus, mib)) in group {
@@ -141,7 +141,7 @@ fn two_limits_and_a_power_cycle_let_the_fleet_grow_and_all_of_it_is_undone() {
         for &(&id, &(cpus, mib)) in group {
             eventually(&format!("guest {id} grows"), || {
                 let now = sizes(&node)[&id];
-                now.0 > cpus && (now.1 > mib || [109, 110].contains(&id))
+                now.0 > cpus && now.1 > mib
             });
             load(&node, id, 0.05, 100.0);
         }
