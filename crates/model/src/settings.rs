@@ -78,6 +78,10 @@ pub struct VmEntry {
 
 /// Whether a guest is managed.
 #[derive(Debug, Clone, PartialEq)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a selection is matched at once, and never stored"
+)]
 pub enum Selection<'a> {
     /// The guest did not opt in, or is excluded.
     No,
