@@ -4,6 +4,7 @@
 
 mod balance;
 mod capacity;
+mod claims;
 pub(crate) mod cpu_capacity;
 mod division;
 pub(crate) mod full_node;
