@@ -9,7 +9,7 @@ use crate::support::{Node, Vm, eventually, pause};
 const CONFIG: &str = "\
 select: {vms: [101-104]}
 profiles:
-  default: {prepare: true, cpu: {max: 400%}, memory: {max: 200%}}
+  default: {prepare: true, cpu: {max: 400%}, memory: {max: 400%}}
 ";
 
 /// The text of the first row with bars.
@@ -60,7 +60,7 @@ fn both_pages_show_the_need_the_sizes_and_the_range_during_a_rise() {
     row_has(&[
         "101 shop",
         "has 2 cores configured 2, range 2 to 8 cores",
-        "has 4 GiB configured 4 GiB, range 1 GiB to 8 GiB",
+        "has 4 GiB configured 4 GiB, range 1 GiB to 16 GiB",
     ]);
 
     for mib in (1550..=4900).step_by(50) {
