@@ -58,8 +58,10 @@ pub(crate) const UNSEEN_RISE: Duration = Duration::from_secs(2);
 pub(crate) const FAST_RISE: f64 = 150.0;
 /// For this long, a need that the guest has held explains a peak that the node has seen. The node reports a peak for up to 80 s.
 pub(crate) const STEADY_PEAK_COUNTS: Duration = Duration::from_secs(120);
-/// The time for which the scale-up after a kill waits for capacity on the node.
+/// The time for which the scale-up after a kill waits while it is blocked, or while the node lacks the guest's configured memory.
 pub(crate) const GROWTH_WAITS: Duration = Duration::from_secs(600);
+/// The same for memory above the configured size that the node refuses. Balloons free what they can in this time.
+pub(crate) const REFUSED_GROWTH_WAITS: Duration = Duration::from_secs(10);
 /// The time for which a counted kill waits for the confirmation of the node, whose readings are 5 s apart.
 pub(crate) const CONFIRMED_WITHIN: Duration = Duration::from_secs(15);
 

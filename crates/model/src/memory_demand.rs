@@ -169,6 +169,9 @@ pub struct AutoBallooned {
     pub vms: u32,
     /// The memory that they occupy above their `balloon`.
     pub above_minimum: Mib,
+    /// The part of their `memory` that they do not occupy.
+    #[serde(skip)]
+    pub below_size: Mib,
 }
 
 impl AutoBallooned {
@@ -182,6 +185,7 @@ impl Default for AutoBallooned {
             target: Self::DEFAULT_TARGET,
             vms: 0,
             above_minimum: Mib::ZERO,
+            below_size: Mib::ZERO,
         }
     }
 }

@@ -33,6 +33,8 @@ pub(super) struct OtherReading {
     is_resumed: bool,
     /// The memory that a running auto-ballooned VM occupies above its `balloon`.
     pub(super) above_minimum: Option<Mib>,
+    /// The part of its `memory` that such a VM does not occupy.
+    below_size: Mib,
 }
 
 /// The state of one such guest between readings.
@@ -129,6 +131,7 @@ impl OtherReading {
                 unoccupied_memory(Some(used), config, config.is_pinned(), config.memory);
         }
         let above_minimum = used.occupied(config).saturating_sub(config.memory_given());
+        self.below_size = config.memory.saturating_sub(used.occupied(config));
         self.above_minimum = is_auto_ballooned.then_some(above_minimum);
     }
 }
@@ -158,6 +161,7 @@ pub(super) fn sum(
         }
         if let Some(above_minimum) = guest.above_minimum {
             (sum.vms, sum.above_minimum) = (sum.vms + 1, sum.above_minimum + above_minimum);
+            sum.below_size = sum.below_size + guest.below_size;
         }
     }
     for (vm, untouched) in arrivals {

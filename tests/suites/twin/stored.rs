@@ -97,3 +97,14 @@ fn the_host_kills_only_a_grown_guest_where_the_sizes_fit() {
         assert_lacks(name, &[Kind::WrongVictim]);
     }
 }
+
+/// The growth of a killed job fills with page cache. On the other day, pvestatd has already brought the node back to its target.
+#[test]
+fn an_unmanaged_auto_ballooned_vm_gets_its_memory_back_after_growth() {
+    for name in [
+        "killed-job-keeps-its-growth",
+        "neighbour-held-at-pvestatd-target",
+    ] {
+        assert_lacks(name, &[Kind::KillAtPvestatdTarget]);
+    }
+}

@@ -249,6 +249,12 @@ impl Proposal {
             .map(|it| it.in_use);
         state.growth_unused_since =
             (self.without_unused_growth.as_ref()).map(|_| now - self.growth_unused_for);
+        let lacks_growth = self
+            .refused
+            .is_some_and(|it| it.demand.is_above_configured());
+        if let Some(kills) = state.kills.as_mut().filter(|_| lacks_growth) {
+            kills.record_refusal(now);
+        }
         if self.waits_for_memory() {
             state.waited = Some(now);
         }

@@ -9,8 +9,8 @@ use super::Rise;
 use crate::gates::memory_margin;
 use crate::policy::{FULL, SHORTAGE_FACTOR};
 use crate::tuning::{
-    CONFIRMED_WITHIN, DROP_OF_KILL, FAST_RISE, GROWTH_WAITS, NEARLY_FULL, SMALL_STEP,
-    STEADY_PEAK_COUNTS, UNSEEN_RISE,
+    CONFIRMED_WITHIN, DROP_OF_KILL, FAST_RISE, GROWTH_WAITS, NEARLY_FULL, REFUSED_GROWTH_WAITS,
+    SMALL_STEP, STEADY_PEAK_COUNTS, UNSEEN_RISE,
 };
 use crate::usage::Usage;
 use vm_autoscale_model::{Moment, Size};
@@ -84,6 +84,12 @@ impl Kills {
     pub(crate) fn forget_usage(&mut self) {
         self.before = None;
         self.killed_below = None;
+    }
+
+    /// Notes that the node has refused growth. The size after a kill is a past peak, and a guest that waits for it gives up no memory.
+    pub(crate) fn record_refusal(&mut self, now: Moment) {
+        self.growth
+            .take_if(|(at, _)| now.since(*at) >= REFUSED_GROWTH_WAITS);
     }
 
     /// The size for the guest after a recent kill, until the guest has it.

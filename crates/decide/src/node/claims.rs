@@ -37,13 +37,12 @@ pub(super) enum Rank {
 pub(super) enum Purpose {
     /// Memory in use above the configured size, within [the bound](super::growth).
     Growth,
+    /// See [`NodeMemory::to_fill_auto_ballooned`](super::memory::NodeMemory::to_fill_auto_ballooned).
+    AutoBallooned,
     /// The peaks of a VM with a range, while there is such growth.
     Peak,
-    /// See [`NodeMemory::for_auto_ballooned`](super::memory::NodeMemory::for_auto_ballooned).
-    AutoBallooned,
     /// The configured size of a guest whose page cache was too small.
     Cache,
-
     Configured,
     /// Other memory in use above the configured size. Reclaiming it can cause an OOM kill, but without the agent the guest
     /// would never have had it.

@@ -58,8 +58,8 @@ impl Growth {
 /// a guest lacks its configured size. Otherwise it stays for the next job, until the policy takes it.
 pub(super) fn return_unused(proposals: &mut [&mut Proposal], memory: &NodeMemory, is_short: bool) {
     let is_reduced = |p: &Proposal| p.reclaimed > Size::ZERO && p.resting_size.is_some();
-    let is_missed =
-        proposals.iter().any(|p| is_reduced(p)) || memory.available < memory.for_auto_ballooned();
+    let is_missed = proposals.iter().any(|p| is_reduced(p))
+        || memory.available < memory.to_fill_auto_ballooned();
     for proposal in proposals
         .iter_mut()
         .filter(|p| p.allocation_delta() <= Size::ZERO)

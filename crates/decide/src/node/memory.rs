@@ -54,6 +54,8 @@ pub(crate) struct NodeMemory {
     /// that gives no memory for growth.
     at_pvestatd_target: Size,
     pub(super) protects_auto_ballooned: bool,
+    /// See [`vm_autoscale_model::AutoBallooned::below_size`].
+    missed_by_auto_ballooned: Size,
     displaces_auto_ballooned: bool,
     has_waiting_need: bool,
     pub(super) is_paused: bool,
@@ -247,6 +249,7 @@ impl NodeMemory {
             lack_without_growth: terms.lack_without_growth(),
             at_pvestatd_target: terms.at_pvestatd_target(),
             protects_auto_ballooned: terms.auto_ballooned().is_some(),
+            missed_by_auto_ballooned: terms.missed_by_auto_ballooned(),
             displaces_auto_ballooned: terms.displaces_auto_ballooned(),
             has_waiting_need: learned.has_waiting_need(now),
             is_paused: snapshot.cluster.pause.is_some(),
@@ -340,6 +343,12 @@ impl NodeMemory {
         } else {
             Size::ZERO
         }
+    }
+
+    /// The same plus the memory that pvestatd would give back to those VMs. pvestatd holds the node at its target, so the node's usage
+    /// alone does not show what they have lost.
+    pub(super) fn to_fill_auto_ballooned(&self) -> Size {
+        self.for_auto_ballooned() + self.missed_by_auto_ballooned
     }
 
     /// The memory that is free for the guests, and the buffer, if none of these `proposals` had growth.

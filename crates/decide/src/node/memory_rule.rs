@@ -166,7 +166,7 @@ fn awaited_growth(proposals: &[&mut Proposal], memory: &NodeMemory) -> Vec<(Rank
 fn kept_for_auto_ballooned(proposals: &[&mut Proposal], memory: &NodeMemory) -> (Rank, Size) {
     let reclaimed: Size = proposals.iter().map(|p| p.reclaimed).sum();
     let without_growth = memory.free_after_shrinks() - reclaimed + memory.growth.in_use;
-    let amount = memory.for_auto_ballooned().min(without_growth) - memory.buffer;
+    let amount = memory.to_fill_auto_ballooned().min(without_growth) - memory.buffer;
     let grown = proposals.iter().filter(|p| p.is_growing());
     let priority = grown.map(|p| p.priority).min().unwrap_or_default();
     let rank = Rank::Priority(Reverse(priority), Purpose::AutoBallooned);

@@ -435,6 +435,7 @@ fn only_an_auto_ballooned_vm_shrinks_for_one_that_did_not_opt_in() {
         target: Percent::whole(80),
         vms: 1,
         above_minimum: Mib::gib(1),
+        below_size: Mib::ZERO,
     });
     assert_eq!(cause(&node.run(10)), ReclaimCause::AutoBallooning);
     assert!(node.sizes()[0] < 4096);

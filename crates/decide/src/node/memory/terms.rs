@@ -318,10 +318,19 @@ impl<'a> Terms<'a> {
         self.above_reserve + self.above_target(self.demand.auto_ballooned.unwrap_or_default())
     }
 
-    /// The same if pvestatd moves the balloons of unmanaged VMs.
+    pub(super) fn missed_by_auto_ballooned(&self) -> Size {
+        self.demand
+            .auto_ballooned
+            .unwrap_or_default()
+            .below_size
+            .into()
+    }
+
+    /// The memory above the reserve with which pvestatd gives the unmanaged auto-ballooned VMs their sizes, if there are any.
     fn for_pvestatd(&self) -> Size {
-        self.auto_ballooned()
-            .map_or(Size::ZERO, |_| self.at_pvestatd_target())
+        self.auto_ballooned().map_or(Size::ZERO, |_| {
+            self.at_pvestatd_target() + self.missed_by_auto_ballooned()
+        })
     }
 
     /// A VM that pvestatd no longer moves keeps its memory above the target, so the remaining ones lose more. If all of them are managed

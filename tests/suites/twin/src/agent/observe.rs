@@ -239,6 +239,7 @@ fn add_other(host: &mut HostView, unselected: &mut Unselected, vm: &Vm<'_>, qemu
         let sum = demand.auto_ballooned.get_or_insert_default();
         sum.vms += 1;
         sum.above_minimum = sum.above_minimum + resident.saturating_sub(config.memory_given());
+        sum.below_size = sum.below_size + config.memory.saturating_sub(resident);
     }
 }
 

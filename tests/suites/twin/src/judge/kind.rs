@@ -13,8 +13,8 @@ pub enum Kind {
     LossOnlyWithAgent,
     /// Such a loss hits a guest without a range that needs no more than its configured size.
     KillWithoutRange,
-    /// The same in a VM that pvestatd has shrunk while it was unmanaged, or the agent was stopped. Each program that the agent saves
-    /// raises the node's usage, for which pvestatd shrinks such VMs, so this is bounded instead of forbidden.
+    /// The same in a VM that pvestatd has shrunk while it was unmanaged, or the agent was stopped. pvestatd does so above its
+    /// target, which the node can reach beside growth that is in use, so this is bounded instead of forbidden.
     KillAtPvestatdTarget,
     /// A guest that only a pattern selects can use more CPU than the admin has given it.
     CapLifted,
