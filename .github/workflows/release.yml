@@ -34,6 +34,9 @@ jobs:
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - run: git config --global --add safe.directory "$PWD"
       # The container's disk is an overlay, which cannot be the upper layer of the tests' roots.
       - run: TMPDIR=$RUNNER_TEMP ROOTS=$PWD/target/debian-roots .ci/run ${{ matrix.part }}
@@ -63,7 +66,7 @@ jobs:
     container: rust:1-bookworm
     steps:
       - uses: actions/checkout@v4
-      - run: cargo install --locked mdbook@0.5.2
+      - run: cargo install --locked mdbook@0.5.4
       - run: docs/site/build
       - uses: actions/upload-artifact@v4
         with:

@@ -27,6 +27,6 @@ fn main() -> Result<(), Box<dyn Error>> {
     match npm.current_dir(&out).status() {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(format!("`npm ci` could not fetch the libraries of the web page ({status}): see its messages above").into()),
-        Err(e) => Err(format!("the web page needs npm, which does not start ({e}): run `apt install npm`").into()),
+        Err(e) => Err(format!("the web page needs npm, which does not start ({e}): install Node.js 26 or newer from https://nodejs.org").into()),
     }
 }

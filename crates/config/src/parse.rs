@@ -152,13 +152,14 @@ fn document(
     loop {
         let step = reader.next()?;
         match &step.event {
-            Event::StreamEnd => break,
-            Event::DocumentStart(..) if root.is_some() => {
+            Event::StreamEnd { .. } => break,
+            Event::DocumentStart { .. } if root.is_some() => {
                 let hint = "remove the line --- and what follows it";
                 report.fault(step.place, "", "a second document", Some(hint));
                 return None;
             }
-            Event::StreamStart | Event::DocumentStart(..) | Event::DocumentEnd => {}
+            Event::StreamStart { .. } | Event::DocumentStart { .. } | Event::DocumentEnd { .. } => {
+            }
             _ => root = Some(reader.node(step, 0)?),
         }
     }
@@ -224,7 +225,7 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<'_, I>
         }
         let begins_block = matches!(
             step.event,
-            Event::SequenceStart(..) | Event::MappingStart(..)
+            Event::SequenceStart { .. } | Event::MappingStart { .. }
         );
         if begins_block && depth >= MAX_DEPTH {
             self.report.fault(place, "", "nested too deeply", None);
@@ -232,9 +233,14 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<'_, I>
         }
 
         let (value, end, anchor) = match step.event {
-            Event::Alias(anchor) => return self.alias(anchor, place, depth),
-            Event::Scalar(text, style, anchor, _) => {
-                let plain = style == ScalarStyle::Plain;
+            Event::Alias { anchor_id, .. } => return self.alias(anchor_id, place, depth),
+            Event::Scalar {
+                value: text,
+                style,
+                anchor_id,
+                ..
+            } => {
+                let plain = matches!(style, ScalarStyle::Plain { .. });
                 if plain && text.trim_matches(is_special_space) != &*text {
                     // The report adds a hint that names the space.
                     let message = "the value begins or ends with an invisible character";
@@ -244,15 +250,15 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<'_, I>
                     "" | "~" | "null" | "Null" | "NULL" if plain => Value::Null,
                     _ => Value::Scalar(text.into_owned()),
                 };
-                (value, step.end, anchor)
+                (value, step.end, anchor_id)
             }
-            Event::SequenceStart(_, anchor, _) => {
+            Event::SequenceStart { anchor_id, .. } => {
                 let (items, end) = self.items(depth + 1)?;
-                (Value::List(items), end, anchor)
+                (Value::List(items), end, anchor_id)
             }
-            Event::MappingStart(_, anchor, _) => {
+            Event::MappingStart { anchor_id, .. } => {
                 let (entries, end) = self.entries(depth + 1)?;
-                (Value::Map(entries), end, anchor)
+                (Value::Map(entries), end, anchor_id)
             }
             // The parser sends no other event here.
             _ => (Value::Null, step.end, 0),
@@ -283,7 +289,7 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<'_, I>
         let mut items = Vec::new();
         loop {
             let step = self.next()?;
-            if let Event::SequenceEnd = step.event {
+            if let Event::SequenceEnd { .. } = step.event {
                 return Some((items, step.end));
             }
             items.push(self.node(step, depth)?);
@@ -299,10 +305,10 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<'_, I>
         let end = loop {
             let step = self.next()?;
             let (text, merge) = match &step.event {
-                Event::MappingEnd => break step.end,
-                Event::Scalar(text, style, ..) => {
-                    let merge = *style == ScalarStyle::Plain && text == "<<";
-                    (Some(text.to_string()), merge)
+                Event::MappingEnd { .. } => break step.end,
+                Event::Scalar { value, style, .. } => {
+                    let merge = matches!(style, ScalarStyle::Plain { .. }) && value == "<<";
+                    (Some(value.to_string()), merge)
                 }
                 _ => (None, false),
             };

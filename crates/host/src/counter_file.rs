@@ -72,7 +72,7 @@ impl OpenFile {
     /// Opens `path`; `None` if that fails, or if no descriptor is `free`.
     fn open(path: &Path, free: &'static AtomicU64) -> Option<Self> {
         let one_less = |free: u64| free.checked_sub(1);
-        free.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less)
+        free.try_update(Ordering::Relaxed, Ordering::Relaxed, one_less)
             .ok()?;
         let open = File::open(path).ok().map(|file| Self { file, free });
         if open.is_none() {

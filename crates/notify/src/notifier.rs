@@ -252,7 +252,7 @@ impl NotifierContext {
         let update = |last| Some(next(last));
         let last = self
             .last_id
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, update);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, update);
         // The update always succeeds; both variants have the previous number.
         next(last.unwrap_or_else(|last| last))
     }

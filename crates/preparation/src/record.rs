@@ -301,8 +301,9 @@ impl Edition {
                 Some(SizeOption::Cpulimit)
             }
             Resource::Cpu => Some(SizeOption::Vcpus),
-            Resource::Memory => Some(SizeOption::Balloon)
-                .filter(|_| number(&written, SizeOption::Shares) == Some(0)),
+            Resource::Memory => {
+                (number(&written, SizeOption::Shares) == Some(0)).then_some(SizeOption::Balloon)
+            }
         };
         Self {
             size: file.size(&plain),

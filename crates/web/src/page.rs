@@ -67,6 +67,7 @@ const FILES: &[(&str, &str, &[u8])] = &[
     script!("main.js"),
     script!("overview.js"),
     script!("pages.js"),
+    script!("preact.js"),
     script!("ranges.js"),
     script!("recommendations.js"),
     script!("settings.js"),
@@ -75,10 +76,16 @@ const FILES: &[(&str, &str, &[u8])] = &[
     script!("sizing.js"),
     script!("unmanaged.js"),
     script!("verdicts.js"),
+    ("/htm.js", SCRIPT, library!("htm/dist/htm.mjs")),
     (
-        "/preact.js",
+        "/preact-core.js",
         SCRIPT,
-        library!("htm/preact/standalone.module.js"),
+        library!("preact/dist/preact.mjs"),
+    ),
+    (
+        "/preact-hooks.js",
+        SCRIPT,
+        library!("preact/hooks/dist/hooks.mjs"),
     ),
     (
         "/uplot.js",
@@ -86,6 +93,13 @@ const FILES: &[(&str, &str, &[u8])] = &[
         library!("uplot/dist/uPlot.iife.min.js"),
     ),
     ("/uplot.css", STYLE, library!("uplot/dist/uPlot.min.css")),
+];
+
+/// The packages that scripts import by name, and their files.
+const PACKAGES: [(&str, &str); 3] = [
+    ("htm", "htm.js"),
+    ("preact", "preact-core.js"),
+    ("preact/hooks", "preact-hooks.js"),
 ];
 
 /// The files, prepared for sending.
@@ -104,7 +118,8 @@ impl Page {
     pub(super) fn new() -> Self {
         let ready = |(path, kind, text): &(&'static str, &'static str, &'static [u8])| {
             let text = match *kind {
-                SCRIPT | STYLE => without_comments(&String::from_utf8_lossy(text)).into(),
+                SCRIPT => with_paths(without_comments(&String::from_utf8_lossy(text))).into(),
+                STYLE => without_comments(&String::from_utf8_lossy(text)).into(),
                 _ => Bytes::from_static(text),
             };
             let digest = Sha256::digest(&text);
@@ -168,6 +183,18 @@ fn without_comments(source: &str) -> String {
     kept
 }
 
+/// A script that imports files in place of packages. A browser could resolve the names with an import map, but that is an
+/// inline script, which the page's security policy forbids.
+fn with_paths(mut script: String) -> String {
+    for (package, file) in PACKAGES {
+        // The page's own form, and that of a minified library.
+        for import in [format!("from '{package}'"), format!("from\"{package}\"")] {
+            script = script.replace(&import, &format!("from './{file}'"));
+        }
+    }
+    script
+}
+
 /// Whether the sender of `headers` accepts gzip, as every browser does.
 pub(super) fn accepts_gzip(headers: &HeaderMap) -> bool {
     let accepts = headers
@@ -205,13 +232,8 @@ mod tests {
     #[test]
     fn each_file_that_the_page_names_is_there_and_no_other_server_is_asked() {
         let page = Page::new();
-        for (path, _, text) in FILES {
-            let text = String::from_utf8_lossy(text);
-            // The imports of types are comments.
-            let text: String = text
-                .lines()
-                .filter(|line| !line.contains("@import"))
-                .collect();
+        for (path, file) in &page.0 {
+            let text = String::from_utf8_lossy(&file.plain);
             let named = |mark: &str| -> Vec<String> {
                 let after = text.split(mark).skip(1);
                 after

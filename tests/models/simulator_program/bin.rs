@@ -127,7 +127,7 @@ fn main() -> ExitCode {
         Some("systemctl") => ended(in_shell(&called_as, demo::reload)),
         Some("power") => ended(in_shell(&called_as, demo::power)),
         Some("ssh") => {
-            ended(in_shell(&called_as, demo::ssh));
+            let _ = ended(in_shell(&called_as, demo::ssh));
             ExitCode::from(SSH_FAILED)
         }
         _ => as_node(),

@@ -14,7 +14,7 @@ pub(crate) fn run(database: &Path, minute: i64) -> Result<()> {
     set_pdeathsig(Signal::SIGKILL)?;
     let mut recorder = Recorder::start(database.to_owned())?;
     let hour = Duration::from_secs(3600);
-    for minute in minute.. {
+    for minute in minute..i64::MAX {
         let vms = (101..111).filter_map(|id: u32| id.try_into().ok());
         let samples =
             vms.map(|vm| Sample::from_amounts(vm, Some([1.0, 2.0]), Some([2048.0, 4096.0]), 0.0));

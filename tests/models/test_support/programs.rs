@@ -9,7 +9,9 @@ use std::sync::LazyLock;
 /// packages build them here.
 static DIRECTORY: LazyLock<PathBuf> = LazyLock::new(|| {
     let test = env::current_exe().unwrap();
-    let directory = test.ancestors().nth(2).unwrap().to_owned();
+    // Cargo puts a test into PROFILE/build/PACKAGE/HASH/out.
+    let build = test.ancestors().find(|path| path.ends_with("build"));
+    let directory = build.unwrap().parent().unwrap().to_owned();
     if env::var("CARGO_PKG_NAME").is_ok_and(|package| package != "vm-autoscale") {
         let profile = match directory.file_name().unwrap().to_str().unwrap() {
             "debug" => "dev",

@@ -7,13 +7,13 @@ use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use fuser::{
-    BackgroundSession, BsdFileFlags, Config, Errno, FileAttr, FileHandle, FileType, Filesystem,
-    FopenFlags, Generation, INodeNo, LockOwner, MountOption, OpenFlags, RenameFlags, ReplyAttr,
+    BackgroundSession, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags,
+    Generation, INodeNo, LockOwner, Mode, MountOption, OpenFlags, Owner, RenameFlags, ReplyAttr,
     ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyWrite, Request,
-    Session, TimeOrNow, WriteFlags,
+    SecurityContext, Session, SetAttr, TimeOrNow, WriteFlags,
 };
 use nix::mount::{MntFlags, umount2};
 
@@ -70,21 +70,12 @@ impl Filesystem for OneNode {
         &self,
         _: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        _atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
-        _fh: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
+        changes: SetAttr,
+        _: Option<FileHandle>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
-        let mtime_s = mtime.map(|time| match time {
+        let mtime_s = changes.mtime.map(|time| match time {
             TimeOrNow::SpecificTime(time) => {
                 let since = time.duration_since(UNIX_EPOCH);
                 since.map_or(0, |since| since.as_secs())
@@ -92,10 +83,10 @@ impl Filesystem for OneNode {
             TimeOrNow::Now => now_ms() / 1000,
         });
         let wanted = Wanted {
-            mode,
-            uid,
-            gid,
-            size,
+            mode: changes.mode.map(|mode| mode.bits()),
+            uid: changes.uid,
+            gid: changes.gid,
+            size: changes.size,
             mtime_s,
         };
         attributes(reply, self.set(ino, &wanted));
@@ -113,8 +104,10 @@ impl Filesystem for OneNode {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        _mode: u32,
-        _umask: u32,
+        _mode: Mode,
+        _umask: Mode,
+        _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         entry(reply, self.make(parent, name, FileType::Directory));
@@ -136,6 +129,7 @@ impl Filesystem for OneNode {
         new_parent: INodeNo,
         new_name: &OsStr,
         flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         // Recorded: neither RENAME_NOREPLACE nor RENAME_EXCHANGE.
@@ -145,7 +139,14 @@ impl Filesystem for OneNode {
         answer(reply, self.rename((parent, name), (new_parent, new_name)));
     }
 
-    fn open(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    fn open(
+        &self,
+        _: &Request,
+        ino: INodeNo,
+        _: OpenFlags,
+        _kill_suid_gid: bool,
+        reply: ReplyOpen,
+    ) {
         match self.open(ino) {
             Ok(()) => reply.opened(FileHandle(0), FopenFlags::FOPEN_DIRECT_IO),
             Err(errno) => reply.error(errno),
@@ -234,9 +235,12 @@ impl Filesystem for OneNode {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        _mode: u32,
-        _umask: u32,
-        _flags: i32,
+        _mode: Mode,
+        _umask: Mode,
+        _: OpenFlags,
+        _kill_suid_gid: bool,
+        _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         match self.make(parent, name, FileType::RegularFile) {

@@ -268,7 +268,7 @@ impl OneNode {
         let path = self.path(&state, file)?;
         let private = path.split('/').any(|part| part == "priv");
         let mode = if private { 0o600 } else { 0o640 };
-        let refused = wanted.mode.is_some_and(|bits| bits & 0o7777 != mode)
+        let refused = wanted.mode.is_some_and(|bits| bits != mode)
             || wanted.uid.is_some_and(|uid| uid != 0)
             || wanted.gid.is_some_and(|gid| gid != WWW_DATA);
         if refused {
@@ -315,7 +315,7 @@ impl OneNode {
 /// The changes that a `setattr` requests.
 #[derive(Debug)]
 pub(crate) struct Wanted {
-    pub(crate) mode: Option<u32>,
+    pub(crate) mode: Option<u16>,
     pub(crate) uid: Option<u32>,
     pub(crate) gid: Option<u32>,
     pub(crate) size: Option<u64>,

@@ -106,21 +106,28 @@ fn add_line(text: &str, line: &str) -> Option<String> {
 /// Whether the last value is a block of text, to which some parsers add a line break if another line follows.
 fn ends_with_block(mapping: &[Event<'_>]) -> bool {
     let style = mapping.iter().rev().find_map(|event| match event {
-        Event::Scalar(_, style, ..) => Some(*style),
+        Event::Scalar { style, .. } => Some(*style),
         _ => None,
     });
-    matches!(style, Some(ScalarStyle::Literal | ScalarStyle::Folded))
+    matches!(
+        style,
+        Some(ScalarStyle::Literal { .. } | ScalarStyle::Folded { .. })
+    )
 }
 
 /// The content of `notes`, if they are a YAML mapping. Aliases are not expanded, so the size is bounded by that of the notes.
 fn yaml_mapping(notes: &str) -> Option<Vec<Event<'_>>> {
     let events = Parser::new_from_str(notes).map(|step| step.map(|(event, _)| event));
     let events: Vec<Event<'_>> = events.collect::<Result<_, _>>().ok()?;
-    let is_frame =
-        |event: &&Event<'_>| matches!(event, Event::StreamStart | Event::DocumentStart(..));
+    let is_frame = |event: &&Event<'_>| {
+        matches!(
+            event,
+            Event::StreamStart { .. } | Event::DocumentStart { .. }
+        )
+    };
     let is_mapping = matches!(
         events.iter().find(|event| !is_frame(event)),
-        Some(Event::MappingStart(..))
+        Some(Event::MappingStart { .. })
     );
     is_mapping.then_some(events)
 }

@@ -177,8 +177,10 @@ impl Plugging {
             let is_open = may_grow && !boot.works && boot.total.is_some();
             if !is_open {
                 Mib::ZERO
+            } else if plugged < requested && !has_failed {
+                requested
             } else {
-                Some(requested).filter(|_| plugged < requested && !has_failed)?
+                return None;
             }
         } else if has_failed && device.growth() <= vm.memory.offline.unwrap_or_default() {
             VirtioMem::TEST

@@ -46,7 +46,8 @@ pub(crate) fn text() -> String {
     }
     let mut needed: BTreeSet<&str> = BTreeSet::new();
     for (licence, members) in &groups {
-        let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
+        let mut names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
+        names.dedup();
         let notices: BTreeSet<&str> = members
             .iter()
             .flat_map(|member| &member.notices)
@@ -116,70 +117,45 @@ fn fits(licence: &str, text: &str) -> bool {
 
 /// Every crate whose code is in the binary: reached by normal dependencies, procedural macros left out.
 fn linked() -> Vec<Crate> {
-    let all = metadata();
-    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
-    let packages: BTreeMap<String, Value> = list(&all["packages"])
-        .into_iter()
-        .map(|p| (word(&p["id"]), p))
-        .collect();
-    let nodes: BTreeMap<String, Value> = list(&all["resolve"]["nodes"])
-        .into_iter()
-        .map(|n| (word(&n["id"]), n))
-        .collect();
-    let root = word(&all["resolve"]["root"]);
-    let mut seen = BTreeSet::new();
-    let mut open = vec![root];
-    while let Some(id) = open.pop() {
-        let targets = list(&packages[&id]["targets"]);
-        let is_macro = targets
-            .iter()
-            .any(|t| t["kind"] == serde_json::json!(["proc-macro"]));
-        if is_macro || !seen.insert(id.clone()) {
-            continue;
-        }
-        let normal = |dep: &&Value| {
-            list(&dep["dep_kinds"])
-                .iter()
-                .any(|kind| kind["kind"].is_null())
-        };
-        open.extend(
-            list(&nodes[&id]["deps"])
-                .iter()
-                .filter(normal)
-                .map(|dep| word(&dep["pkg"])),
-        );
-    }
-    for member in list(&all["workspace_members"]) {
-        seen.remove(&word(&member));
-    }
-    seen.iter().map(|id| read_crate(&packages[id])).collect()
+    // The metadata also has optional crates that no feature turns on. The tree has only those that are built.
+    let tree = cargo(&[
+        "tree",
+        "--package=vm-autoscale",
+        "--edges=normal,no-proc-macro",
+        "--prefix=none",
+        "--target",
+        TARGET,
+    ]);
+    let built: BTreeSet<&str> = tree.lines().collect();
+    let metadata = cargo(&[
+        "metadata",
+        "--format-version=1",
+        "--filter-platform",
+        TARGET,
+    ]);
+    let metadata: Value = serde_json::from_str(&metadata).unwrap();
+    // The line of one of our own crates ends with its path, so it does not match.
+    let is_built = |package: &&Value| {
+        let line = format!("{} v{}", word(&package["name"]), word(&package["version"]));
+        built.contains(line.as_str())
+    };
+    let packages = metadata["packages"].as_array().unwrap();
+    packages.iter().filter(is_built).map(read_crate).collect()
 }
 
 fn word(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-/// Cargo's metadata about the dependencies, with the features that the package is built with.
-fn metadata() -> Value {
+/// The output of a command of Cargo, with the features that the package is built with.
+fn cargo(arguments: &[&str]) -> String {
     let mut command = Command::new(env!("CARGO"));
-    command.args([
-        "metadata",
-        "--format-version=1",
-        "--locked",
-        "--filter-platform",
-        TARGET,
-    ]);
-    if fs::read_to_string("Cargo.toml")
-        .unwrap()
-        .lines()
-        .any(|line| line.starts_with("tls ="))
-    {
-        command.args(["--features", "tls"]);
-    }
+    command.args(arguments);
+    command.args(["--locked", "--no-default-features", "--features=tls"]);
     let child = command.stdout(Stdio::piped()).spawn().unwrap();
     let output = child.wait_with_output().unwrap();
-    assert!(output.status.success(), "cargo metadata failed");
-    serde_json::from_slice(&output.stdout).unwrap()
+    assert!(output.status.success(), "{command:?} failed");
+    String::from_utf8(output.stdout).unwrap()
 }
 
 fn read_crate(package: &Value) -> Crate {
