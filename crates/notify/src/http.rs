@@ -125,11 +125,11 @@ pub(super) fn header_name(name: &str) -> Result<HeaderName, SendResult> {
     name.parse().map_err(wrong)
 }
 
-/// The value of the header `name`, marked as sensitive for logs.
+/// The value of the header `name`, marked as sensitive for logs. Text beyond ASCII is sent as UTF-8.
 pub(super) fn header_value(name: &str, value: &str) -> Result<HeaderValue, SendResult> {
-    let mut value = HeaderValue::from_str(value).map_err(|_| {
+    let mut value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| {
         SendResult::refused(format!(
-            "cannot be used: the header {name} must be one line of ASCII text"
+            "cannot be used: the header {name} must be one line of text"
         ))
     })?;
     value.set_sensitive(true);

@@ -206,7 +206,10 @@ mod tests {
     fn read(headers: &[(&'static str, String)]) -> Result<Signature, ApiProblem> {
         let headers = headers.iter().map(|(name, value)| {
             let name = hyper::header::HeaderName::from_static(name);
-            (name, value.parse().unwrap())
+            (
+                name,
+                hyper::header::HeaderValue::from_bytes(value.as_bytes()).unwrap(),
+            )
         });
         Signature::read(&headers.collect(), Moment::from_millis(NOW * 1000))
     }
