@@ -1,14 +1,15 @@
 // The commands that a user can send. A button asks for confirmation before a shrink or a release, and shows the outcome
 // that the agent read back.
 
-import {html, useEffect, useRef, useState} from './preact.js';
+import {html, useEffect, useLayoutEffect, useRef, useState} from './preact.js';
 import {ask} from './live.js';
 import {Notice, Time, named, place, sentence, tagged} from './show.js';
 
 /** A dialog that is open as long as it is rendered. Afterwards, the previous element has the focus again. */
 export function Dialog({title, onClose, children}) {
   const dialog = useRef();
-  useEffect(() => {
+  // The focus returns only if the dialog closes before it is removed.
+  useLayoutEffect(() => {
     const {current} = dialog;
     current.showModal();
     return () => current.close();
