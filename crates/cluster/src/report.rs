@@ -274,8 +274,7 @@ pub fn virtio_mem_support(
     };
     Ok(Support {
         address_bits: all.min().unwrap_or(USUAL_ADDRESS_BITS),
-        may_change_args: true,
-        is_counted: reports
+        is_default: reports
             .values()
             .all(|report| report.as_ref().is_some_and(|report| !is_older(report))),
     })

@@ -7,7 +7,6 @@ mod corrections;
 mod floors;
 mod orders;
 mod proxmox;
-mod starts;
 mod states;
 
 use std::collections::BTreeMap;
@@ -40,7 +39,6 @@ fn places() -> StartNodes {
     };
     StartNodes {
         virtio_mem: Default::default(),
-        cpus_elsewhere: Default::default(),
         ceiling: None,
         here,
         others: Vec::new(),
@@ -61,7 +59,6 @@ struct Node {
     files: Files,
     readings: CommandReadings,
     settings: Settings,
-    places: StartNodes,
 }
 
 impl Node {
@@ -82,7 +79,6 @@ impl Node {
             files,
             readings,
             settings: Settings::default(),
-            places: places(),
         }
     }
 
@@ -161,7 +157,7 @@ impl Node {
             guest: &self.guest(),
             settings: &self.settings,
             datacenter: Ok(Datacenter::default()),
-            places: Ok(self.places.clone()),
+            places: Ok(places()),
             readings: &self.readings,
         });
         assert_eq!(self.files.version.get(), version);

@@ -3,7 +3,6 @@
 //! This crate knows the behaviour of Proxmox VE. It does not decide.
 
 pub mod advice;
-mod args;
 pub mod capability;
 mod certificate;
 pub mod cgroup;
@@ -40,7 +39,6 @@ pub mod virtio_mem;
 pub mod vmlist;
 
 pub use advice::{Advice, Methods, StartNodes, advise};
-pub use args::Args;
 pub use capability::{Running, TargetSize, capabilities};
 pub use certificate::{certificates_of, page_certificate};
 pub use cgroup::Cgroup;

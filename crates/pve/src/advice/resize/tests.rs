@@ -19,7 +19,6 @@ fn places() -> StartNodes {
     };
     StartNodes {
         virtio_mem: Default::default(),
-        cpus_elsewhere: Default::default(),
         ceiling: None,
         here: node(32),
         others: vec![("pve2".to_owned(), node(12))],

@@ -119,7 +119,6 @@ fn followed(text: &str) -> Option<(Config, usize)> {
     };
     let places = StartNodes {
         virtio_mem: Default::default(),
-        cpus_elsewhere: Default::default(),
         ceiling: None,
         here: node,
         others: Vec::new(),
