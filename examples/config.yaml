@@ -87,7 +87,7 @@ profiles:
       # profile.
       shrink: auto
       # auto        the balloon, and above it virtio-mem or DIMMs if the VM has them; the option "memory" of a container. A new
-      #             preparation uses virtio-mem where it can, and otherwise a ceiling
+      #             preparation adds virtio-mem to a VM that is known to take it, and never a ceiling
       # virtio-mem  the balloon, and above "memory" a virtio-mem device in "args"; a preparation replaces a ceiling with it
       # balloon     the balloon only; a preparation raises "memory" to the maximum, as a ceiling. For snapshots with RAM
       # dimm        DIMMs only; guests rarely give them back
@@ -117,7 +117,7 @@ profiles:
     hand_hold: 1h
 
     # Whether the agent sets the options that a VM needs to reach its limits, as "vm-autoscale manage --prepare" does. They take
-    # effect with the next power cycle ("qm reboot"). The agent does this once for each range, and only with "mode: auto".
+    # effect with the next power cycle ("qm reboot"). The agent restores what a tool takes back, and acts only with "mode: auto".
     # An edit of "cores" or "memory" in Proxmox VE then sets the configured size. In a container, "cores" then follows cpu.max.
     prepare: false
 

@@ -21,7 +21,7 @@ use vm_autoscale_record::logging;
 ///
 /// A VM can grow only up to the cores and memory that it was started with. If its maximum is above its configured size, a
 /// Linux VM gets CPU hotplug and more cores, while vcpus keeps it at its configured size. For memory, it gets a virtio-mem
-/// device in args. If it cannot have one, or with memory.method: balloon, it gets a ceiling instead: up to eight times its
+/// device in args, if it is known to take one. With memory.method: balloon, it gets a ceiling instead: up to eight times its
 /// memory, and a balloon at its configured size. Memory hotplug is added only with memory.method: dimm.
 ///
 /// The guest agent brings new vCPUs and memory online; without it, most Linux guests need a udev rule for vCPUs, and Debian 12
@@ -34,11 +34,11 @@ use vm_autoscale_record::logging;
 ///
 /// The changes are pending until the next power cycle (`qm reboot`), shutdown or crash. The agent never reboots a guest.
 ///
-/// Side effects for CPU: with hotplug, each virtio disk has one queue instead of one per vCPU (with virtio-scsi-single, set the
-/// disk option queues). The VM cannot start on, or migrate to, a node with fewer CPUs than its new cores.
+/// Side effects for CPU: with hotplug but without virtio-mem, each virtio disk has one queue instead of one per vCPU (with
+/// virtio-scsi-single, set the disk option queues). The VM cannot migrate to a new node with fewer CPUs than its new cores.
 ///
-/// Side effects for memory with virtio-mem, the default for Linux: the device is in args, so only root can change it, Terraform must
-/// ignore it, and a move to another cluster needs --undo first. A snapshot with RAM or a hibernation can fail while the VM is grown,
+/// Side effects for memory with virtio-mem, the default for Linux: the device is in args, so only root can change it, Terraform needs
+/// the lines of --terraform, and a move to another cluster needs --undo first. A snapshot with RAM or a hibernation can fail while the VM is grown,
 /// and then blocks all snapshots until a power cycle.
 ///
 /// Side effects of a memory ceiling (memory.method: balloon): at boot, the guest sees all of the higher memory until its balloon has filled, and a tmpfs or a

@@ -13,7 +13,7 @@ use vm_autoscale_cluster::{Aftermath, GuestState, Mounted};
 use vm_autoscale_host::pools;
 use vm_autoscale_model::{GuestAgentUse, Mib, Problem, Reason, Selection, VmId};
 use vm_autoscale_preparation::{NextStart, Repair};
-use vm_autoscale_pve::{Hotplug, VmConfig};
+use vm_autoscale_pve::{Hotplug, StartNode, VmConfig};
 use vm_autoscale_record::{ReducedCopy, VmState};
 
 /// The most VMs in one check, so that it ends within its time limit on a large node.
@@ -96,8 +96,9 @@ pub(super) fn check_changed(daemon: &mut dyn Daemon) {
     let Context { layout, node, .. } = daemon.context();
     let vms = due.clone();
     let work = pools::NEXT_START.run(move || {
+        let hardware = StartNode::read(&layout);
         let files = Mounted::new(layout).for_one_pass();
-        let check = |(vm, state)| Aftermath::read(&files, &node, vm, state).ok();
+        let check = |(vm, state)| Aftermath::read(&files, &node, hardware, vm, state).ok();
         Vec::from_iter(vms.into_iter().map(check))
     });
     daemon.queue().next_starts.is_running = true;

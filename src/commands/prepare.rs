@@ -117,12 +117,9 @@ pub(super) async fn prepare(
 async fn run(context: &Context, vm: VmId, command: &mut Prepare) -> Result<(), Refusal> {
     run_command(context, vm, command).await?;
     let corrections = &command.corrections;
-    let needs_attention = corrections.iter().any(|it| {
-        matches!(
-            it,
-            Correction::CeilingUndone { .. } | Correction::WithoutVirtioMem(_)
-        )
-    });
+    let needs_attention = corrections
+        .iter()
+        .any(|it| matches!(it, Correction::CeilingUndone { .. }));
     match Correction::sentence(corrections, vm) {
         Some(line) if needs_attention => tracing::warn!(VMID = vm.get(), "VM {vm}: {line}"),
         Some(line) => tracing::info!(VMID = vm.get(), "VM {vm}: {line}"),

@@ -18,7 +18,7 @@ use vm_autoscale_model::{
 };
 use vm_autoscale_observe::{Inspection, inspect_as_configured};
 use vm_autoscale_preparation::Conflict;
-use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs};
+use vm_autoscale_pve::{Datacenter, StartNode, VmConfig, VmList, pmxcfs};
 use vm_autoscale_record::State;
 
 /// The findings about one VM.
@@ -251,7 +251,8 @@ pub(super) async fn examine(
     };
     // The checks of the node report a record that cannot be used.
     if !reports_next_start(state, vm)
-        && let Ok(mut next) = Aftermath::read(&files, node, vm, guest).map(|it| it.next_start)
+        && let Ok(mut next) = Aftermath::read(&files, node, StartNode::read(layout), vm, guest)
+            .map(|it| it.next_start)
     {
         // The advice has its own sentence about a VM that does not start.
         next.conflicts.retain(|it| {

@@ -15,7 +15,7 @@ use vm_autoscale_model::{
 };
 use vm_autoscale_observe::reduced_balloon;
 use vm_autoscale_pve::container::ContainerRunState;
-use vm_autoscale_pve::{ContainerCgroup, QemuProcess, VmConfig, VmList, pmxcfs};
+use vm_autoscale_pve::{ContainerCgroup, QemuProcess, StartNode, VmConfig, VmList, pmxcfs};
 use vm_autoscale_record::State;
 
 /// Adds the findings about the VMs of this node that are not `managed`, and returns notes about all VMs that can be copies or
@@ -67,7 +67,8 @@ pub(super) async fn add(
                 doubts_dimms: false,
             };
             // The checks of the node report a record that cannot be used.
-            let aftermath = Aftermath::read(&files, node, vm, guest).unwrap_or_default();
+            let aftermath = Aftermath::read(&files, node, StartNode::read(layout), vm, guest)
+                .unwrap_or_default();
             let mut warnings = Vec::new();
             if !reports_next_start(state, vm) {
                 warnings = aftermath.next_start.sentences(vm);

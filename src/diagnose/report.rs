@@ -201,7 +201,10 @@ async fn check_node(layout: &Layout, node: &NodeName, vms: &[VmId]) -> Vec<Check
     let unreadable = unreadable_items(layout, node, |vm| vms.contains(&vm));
     checks.extend(unreadable.into_iter().map(failure));
     checks.extend(unknown_formats(layout).into_iter().map(failure));
-    let ha = HaStatus::read(&Mounted::new(layout.clone()));
+    let files = Mounted::new(layout.clone());
+    let damaged = cluster::damaged_preparations(&files).into_iter();
+    checks.extend(damaged.map(|(vm, why)| failed(Subject::guest(vm), why)));
+    let ha = HaStatus::read(&files);
     let ha = ha.map_or_else(|e| Some(e.to_string()), |ha| ha.problem());
     checks.extend(ha.map(|why| failed(Subject::Unknown, why)));
     checks

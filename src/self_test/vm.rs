@@ -15,7 +15,7 @@ use super::guest;
 use vm_autoscale_cluster::{Mounted, mark_released};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{EXCLUDING_TAG, Finding, Mib, NodeName, Subject, VmId};
-use vm_autoscale_pve::virtio_mem::{Device, Support};
+use vm_autoscale_pve::virtio_mem::{Device, USUAL_ADDRESS_BITS};
 use vm_autoscale_pve::{CommandLimits, Members, VmConfig, VmList, command, error, pmxcfs};
 
 /// The memory of the test VM.
@@ -175,7 +175,7 @@ impl<'a> TestVms<'a> {
         let device = Device::for_growth(
             &VmConfig::parse(&format!("memory: {}", MEMORY.0)),
             super::PLUGGED,
-            Support::default(),
+            USUAL_ADDRESS_BITS,
         );
         let device = device.map_err(|why| anyhow!("{why}"))?;
         let args = format!("{device} -kernel '{kernel}' -initrd '{initramfs}' -append '{append}'");

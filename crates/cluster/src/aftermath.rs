@@ -2,7 +2,7 @@
 
 use vm_autoscale_model::{ConfiguredOptions, NodeName, VmId};
 use vm_autoscale_preparation::{Conflict, NextStart, Preparation, place_of_line};
-use vm_autoscale_pve::VmConfig;
+use vm_autoscale_pve::{StartNode, VmConfig};
 
 use super::authorization::{Denied, read_config_text};
 use super::files::SharedFiles;
@@ -35,13 +35,14 @@ pub struct GuestState {
 }
 
 impl Aftermath {
-    /// Checks the guest `vm` of `node`. The start of an unmanaged VM without a record, our line or our device is no matter of this program.
+    /// Checks the guest `vm` of `node`, which has this `hardware`. The start of an unmanaged VM without a record, our line or our device is no matter of this program.
     ///
     /// # Errors
     /// The guest is not on the node, or its files cannot be read.
     pub fn read(
         files: &impl SharedFiles,
         node: &NodeName,
+        hardware: StartNode,
         vm: VmId,
         state: GuestState,
     ) -> Result<Self, Denied> {
@@ -71,7 +72,7 @@ impl Aftermath {
         if is_ours {
             let doubts_dimms =
                 state.doubts_dimms || !state.runs && preparation.has_dimms_below_balloon();
-            found.next_start = preparation.next_start(doubts_dimms).0;
+            found.next_start = preparation.next_start(hardware, doubts_dimms).0;
             let like = similar_vm(files, &guest.config, &preparation);
             (found.next_start.conflicts).extend(like.map(Conflict::LooksPrepared));
             found.waits = preparation.waits_for_power_cycle();

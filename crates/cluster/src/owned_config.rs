@@ -12,6 +12,7 @@ use vm_autoscale_model::{
     ConfiguredOptions, Moment, NodeName, OutcomeCause, SizeOption, UserLimits, VmId, VmSettings,
 };
 use vm_autoscale_preparation::{Applied, Change, GuestFile, Preparation, Record, Repair};
+use vm_autoscale_pve::StartNode;
 use vm_autoscale_pve::config_file::ConfigLines;
 use vm_autoscale_pve::{VmConfig, read_notes};
 
@@ -359,10 +360,11 @@ impl OwnedConfig {
         &self,
         files: &impl SharedFiles,
         runs: bool,
+        node: StartNode,
         doubts_dimms: bool,
         in_notes: bool,
     ) -> Result<Vec<Repair>, Denied> {
-        let (found, change) = self.preparation(files)?.next_start(doubts_dimms);
+        let (found, change) = self.preparation(files)?.next_start(node, doubts_dimms);
         if !found.repairs.is_empty() {
             self.write(files, &change, runs, in_notes)?;
         }

@@ -7,7 +7,7 @@ use crate::edits::Edit;
 use crate::files::{FilesError, SharedFiles, check_format};
 use crate::owned_config::OwnedConfig;
 use vm_autoscale_model::{
-    BeforePrepare, ConfiguredOptions, Format, GuestKind, NodeName, Stored, VmId,
+    BeforePrepare, ConfiguredOptions, DecodeError, Format, GuestKind, NodeName, Stored, VmId,
 };
 use vm_autoscale_preparation::Record;
 use vm_autoscale_pve::VmConfig;
@@ -29,7 +29,21 @@ pub(crate) fn read_record(files: &impl SharedFiles, vm: VmId) -> Result<Record, 
     let record = files
         .read(&path)?
         .map_or(Ok(Record::default()), Record::decode);
-    record.map_err(|why| FilesError::Failed(format!("/etc/pve/{path} cannot be used: {why}")))
+    record.map_err(|why| {
+        let remedy = match why {
+            DecodeError::Damaged(_) => "; delete that file, and the agent reads the preparation from the VM's notes and args",
+            DecodeError::Unknown(_) => "",
+        };
+        FilesError::Failed(format!("/etc/pve/{path} cannot be used: {why}{remedy}"))
+    })
+}
+
+/// One sentence for each guest whose record is damaged, with the way out.
+pub fn damaged_preparations(files: &impl SharedFiles) -> Vec<(VmId, String)> {
+    let vms = files.guests(PREPARED).unwrap_or_default().into_iter();
+    let is_known = |vm: &VmId| check_format(files, &record_path(*vm), Format::Preparation).is_ok();
+    let damage = |vm| Some((vm, read_record(files, vm).err()?.to_string()));
+    vms.filter(is_known).filter_map(damage).collect()
 }
 
 pub(crate) fn write_record(

@@ -274,7 +274,8 @@ pub fn virtio_mem_support(
     };
     Ok(Support {
         address_bits: all.min().unwrap_or(USUAL_ADDRESS_BITS),
-        is_default: reports
+        may_change_args: true,
+        is_counted: reports
             .values()
             .all(|report| report.as_ref().is_some_and(|report| !is_older(report))),
     })

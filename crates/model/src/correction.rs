@@ -1,6 +1,6 @@
 //! The changes of a preparation that the agent makes without a new limit or a command.
 
-use crate::{Amount, Mib, PlugFault, VmId};
+use crate::{Amount, Mib, VmId};
 
 /// One such change.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -22,8 +22,6 @@ pub enum Correction {
         /// The memory that the running guest keeps.
         until_power_cycle: Option<Mib>,
     },
-    /// The VM is prepared without virtio-mem, which has never worked in it.
-    WithoutVirtioMem(PlugFault),
 }
 
 impl Correction {
@@ -33,7 +31,6 @@ impl Correction {
             match correction {
             Self::Resized { from, to } => format!("the edit in Proxmox VE sets the configured {} to {to} (was {from})", to.resource()),
             Self::Deferred { to } => format!("the guest needs more than the {to} of the edit in Proxmox VE, so it keeps its memory until its next power cycle"),
-            Self::WithoutVirtioMem(fault) => format!("{fault}, so the agent takes the device out and uses a memory ceiling instead"),
             Self::CeilingUndone { until_power_cycle: None } => "its balloon driver has not answered, so the agent has taken its memory ceiling back".to_owned(),
             Self::CeilingUndone { until_power_cycle: Some(ceiling) } => format!(
                 "its balloon driver has not answered, so the guest can take its whole ceiling of {ceiling}. The undo of its memory options is \

@@ -118,12 +118,8 @@ pub enum PlugFault {
 pub struct FailedPlug {
     /// The reason.
     pub fault: PlugFault,
-    /// Whether the device has worked in an earlier boot.
-    pub has_worked: bool,
-    /// Whether the fault has lasted longer than a slow start of the guest agent explains.
+    /// Whether the fault has outlasted a real attempt, by more than a slow start of the guest agent explains.
     pub is_lasting: bool,
-    /// Whether the guest has had the time for its whole boot.
-    pub has_booted: bool,
 }
 
 /// What `prepare` does with the device. It is never part of the printed settings, since `args` can hold secrets.

@@ -6,13 +6,12 @@ use std::time::Duration;
 use serde::Serialize;
 
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_host::{CpuTimes, NodeMemory, clock, pools};
+use vm_autoscale_host::{NodeMemory, clock, pools};
 use vm_autoscale_model::{
     Capabilities, Capability, CapabilityCause, ConfiguredOptions, GuestKind, Limits, Mib, Moment,
     NodeName, Power, Reading, Resource, VmId, VmName, VmSettings,
 };
 use vm_autoscale_pve::advice::{VirtioMemUse, advise_running, growth_range};
-use vm_autoscale_pve::ladder::DimmLimits;
 use vm_autoscale_pve::process::QemuProcess;
 use vm_autoscale_pve::qmp::{self, Answers, GuestStats};
 use vm_autoscale_pve::virtio_mem::Support;
@@ -431,15 +430,23 @@ pub(super) fn own_cache(stats: &GuestStats) -> Option<String> {
 /// The nodes on which a guest can start: this one, and all others if it `fails_over`. Blocks.
 ///
 /// # Errors
-/// The list of the other nodes cannot be read.
+/// The guest fails over, and the list of the other nodes cannot be read.
 pub fn start_nodes(layout: &Layout, fails_over: bool) -> Result<StartNodes, String> {
-    let limits = DimmLimits::read(layout);
-    let cpus = CpuTimes::read(&layout.proc()).ok();
-    let cpus = cpus.map(|times| times.cpus().floor());
-    let others = match fails_over {
-        true => nodes::all_other_nodes(layout).map_err(|e| e.to_string())?,
-        false => BTreeMap::new(),
+    let this_node = StartNode::read(layout);
+    let limits = this_node.limits;
+    let mut others = match nodes::all_other_nodes(layout) {
+        Ok(others) => others,
+        Err(why) if fails_over => return Err(why.to_string()),
+        // The agent of a smaller node repairs a VM that arrives there.
+        Err(_) => BTreeMap::new(),
     };
+    let known = others
+        .iter()
+        .filter_map(|(name, status)| Some((name.to_string(), status.as_ref()?.cpus)));
+    let cpus_elsewhere = BTreeMap::from_iter(known);
+    if !fails_over {
+        others.clear();
+    }
     // Other nodes report their CPUs but not their limits of DIMMs, so those of this node are assumed.
     let other = |(name, status): (NodeName, Option<nodes::NodeStatus>)| {
         let cpus = status.map(|status| status.cpus);
@@ -455,8 +462,9 @@ pub fn start_nodes(layout: &Layout, fails_over: bool) -> Result<StartNodes, Stri
         virtio_mem: Support::default(),
         ceiling: None,
         memory: memory.fold(here, Ord::min),
-        here: StartNode { cpus, limits },
+        here: this_node,
         others: others.into_iter().map(other).collect(),
+        cpus_elsewhere,
     })
 }
 

@@ -1,9 +1,11 @@
 //! Applies the limits of a guest to its options and readings: what `prepare` would set, and how far the guest can scale.
 
+use std::collections::BTreeMap;
+
 use vm_autoscale_cluster::{SharedFiles, virtio_mem_support};
 use vm_autoscale_model::{
     Actor, Amount, ConfiguredOptions, Correction, CpuMethod, FailedPlug, Gap, GrowthRange,
-    GuestKind, GuestReach, LastBoot, Limits, MemoryMethod, Method, Mode, PlugFault, Resource,
+    GuestKind, GuestReach, LastBoot, Limits, MemoryMethod, Method, Mode, Moment, Resource,
     Selection, UserLimits, VmSettings,
 };
 use vm_autoscale_observe::{Inspection, VmReadings};
@@ -24,8 +26,6 @@ pub(super) struct Advised {
     pub(super) ranges: Ranges,
     /// See [`ceiling::driver_obstacle`].
     driver_obstacle: Option<&'static str>,
-    /// The fault for which the advice gives virtio-mem up.
-    pub(super) given_up: Option<PlugFault>,
 }
 
 /// What the agent has to do by itself.
@@ -93,9 +93,8 @@ impl Assessment {
             config: &guest.config,
             configured: &guest.configured,
             is_for_next_start: false,
-            may_get_device: order.is_root
-                && !preparation.has_memory_ceiling()
-                && !preparation.has_given_up_virtio_mem(),
+            is_root: order.is_root,
+            has_ceiling: preparation.has_memory_ceiling(),
             base,
             deflates: order.deflate_on_oom || guest.config.next().deflate_on_oom == Some(true),
             next: ConfiguredOptions {
@@ -202,8 +201,10 @@ struct Adviser<'a, F> {
     configured: &'a ConfiguredOptions,
     /// Whether the VM has that configuration only at its next start, so that the running guest does not restrict the advice.
     is_for_next_start: bool,
-    /// Whether `memory.method: auto` may give the VM a virtio-mem device, as far as its past and the caller matter.
-    may_get_device: bool,
+    /// See [`PrepareOrder::is_root`].
+    is_root: bool,
+    /// Whether a preparation has given the VM a memory ceiling, which `memory.method: auto` keeps.
+    has_ceiling: bool,
     /// The options to which percentages refer.
     base: ConfiguredOptions,
     /// The configured options at the next start.
@@ -235,7 +236,6 @@ impl<F: SharedFiles> Adviser<'_, F> {
                 found,
                 ranges: Ranges::new(),
                 driver_obstacle: None,
-                given_up: None,
             });
         }
         let is_left_out = |resource| {
@@ -264,23 +264,22 @@ impl<F: SharedFiles> Adviser<'_, F> {
             before_prepare: self.base.before_prepare,
             ..*self.configured
         };
-        places.virtio_mem.is_default &= self.may_get_device;
-        let given_up = self.lasting_plug_fault(&wanted)?;
-        if given_up.is_some() {
+        places.virtio_mem.may_change_args = self.is_root;
+        let has_dimms = config.next().hotplug.contains(&Hotplug::Memory);
+        if wanted.memory.method == MemoryMethod::Auto && self.has_ceiling && !has_dimms {
             wanted.memory.method = MemoryMethod::Balloon;
         }
         let next = readings
             .with_known_system(&config)
             .next_as_configured(&configured);
-        let plugs = Methods::wanted_by(&wanted, &configured).choose_virtio_mem(&next, &places);
+        let plugs = Methods::wanted_by(&wanted, &configured).choose_virtio_mem(&next);
         let raises_ceiling = wanted.uses(Method::Balloon, &self.next)
             && !plugs
             && maximum > self.next.memory
             && !config.is_windows();
         if raises_ceiling {
             places.ceiling = ceiling::limit(self.inputs, &self.next, maximum, self.deflates)?;
-            driver_obstacle = ceiling::driver_obstacle(self.inputs)?
-                .filter(|_| !config.next().hotplug.contains(&Hotplug::Memory));
+            driver_obstacle = ceiling::driver_obstacle(self.inputs)?.filter(|_| !has_dimms);
         }
         if driver_obstacle.is_some() {
             wanted.memory.method = MemoryMethod::Off;
@@ -308,17 +307,7 @@ impl<F: SharedFiles> Adviser<'_, F> {
             found,
             ranges,
             driver_obstacle,
-            given_up,
         })
-    }
-
-    /// The reason why `auto` among the settings `own` gives up the VM's virtio-mem device: it has never worked.
-    fn lasting_plug_fault(&self, own: &VmSettings) -> Result<Option<PlugFault>, Refusal> {
-        let failed =
-            failed_plug(self.inputs)?.filter(|it| it.is_lasting && it.has_booted && !it.has_worked);
-        Ok(failed
-            .map(|it| it.fault)
-            .filter(|_| own.memory.method == MemoryMethod::Auto))
     }
 
     /// Whether the VM cannot scale `resource` yet, and no limit asks for that.
@@ -401,28 +390,30 @@ impl<F: SharedFiles> Adviser<'_, F> {
             })
         });
         let due = self.due(&limits, exclusion, gaps)?;
-        let advised = (!due.is_empty()).then(|| self.advise(&limits, true, &due));
-        Ok(advised
-            .transpose()?
-            .map(|advised| Automatic::Prepare(Box::new(advised))))
+        if due.is_empty() {
+            return Ok(None);
+        }
+        let mut advised = self.advise(&limits, true, &Vec::from_iter(due.keys().copied()))?;
+        for (resource, range) in &mut advised.ranges {
+            range.repeated = due.get(resource).cloned().unwrap_or_default();
+        }
+        Ok(Some(Automatic::Prepare(Box::new(advised))))
     }
 
-    /// The resources that the agent has to prepare: with `prepare: true` those with new limits, and always a lowered ceiling that may
-    /// fit now, or one that replaces virtio-mem. Adds those that lack options to `gaps`.
+    /// The resources that the agent has to prepare: with `prepare: true` those with new limits or a lost range, and always a lowered
+    /// ceiling that may fit now. Each has its new [`repeated`](vm_autoscale_preparation::PreparedRange::repeated). Adds those that lack options to `gaps`.
     fn due(
         &self,
         limits: &UserLimits,
         exclusion: Option<String>,
         gaps: &mut Vec<(Resource, Gap)>,
-    ) -> Result<Vec<Resource>, Refusal> {
+    ) -> Result<BTreeMap<Resource, Vec<Moment>>, Refusal> {
         let recorded = self.preparation.ranges();
         let lowered = |resource| recorded.get(&resource)?.lowered.as_ref();
         let has_new_boot = lowered(Resource::Memory)
             .map_or(Ok(false), |boots| ceiling::has_new_boot(self.inputs, boots))?;
-        let gives_up =
-            self.preparation.has_virtio_mem() && self.lasting_plug_fault(self.settings)?.is_some();
-        if !self.settings.prepare && !has_new_boot && !gives_up {
-            return Ok(Vec::new());
+        if !self.settings.prepare && !has_new_boot {
+            return Ok(BTreeMap::new());
         }
         let all = self.advise(limits, true, &Resource::ALL)?;
         let advice = &all.found.advice;
@@ -433,7 +424,7 @@ impl<F: SharedFiles> Adviser<'_, F> {
                     .iter()
                     .map(|resource| (*resource, Gap::Blocked { why: why.clone() })),
             );
-            return Ok(Vec::new());
+            return Ok(BTreeMap::new());
         }
         let mut due = if self.settings.prepare {
             automatic::due(&all.ranges, &recorded, self.settings)
@@ -444,20 +435,26 @@ impl<F: SharedFiles> Adviser<'_, F> {
             .ranges
             .get(&Resource::Memory)
             .zip(recorded.get(&Resource::Memory));
-        if gives_up
-            || has_new_boot
-                && memory.is_some_and(|(wanted, done)| {
-                    automatic::has_same_limits(wanted, done, self.settings)
-                })
+        if has_new_boot
+            && memory.is_some_and(|(wanted, done)| {
+                automatic::has_same_limits(wanted, done, self.settings)
+            })
         {
             due.push(Resource::Memory);
         }
+        let mut due = BTreeMap::from_iter(due.into_iter().map(|resource| (resource, Vec::new())));
         for resource in advice.resources.iter().copied() {
+            let may_restore = self.settings.prepare && !self.preparation.is_declined(resource);
+            if let Some(done) = recorded.get(&resource).filter(|_| may_restore)
+                && let Some(repeated) = automatic::repeat(done, self.inputs.guest.at)
+            {
+                due.entry(resource).or_insert(repeated);
+            }
             // A larger node can allow more than the preparation has set.
             let size = size_of(&self.next, resource).map(|size| size.value());
             let is_intact = reach::top(advice.growth_at_next_start, resource) > size
                 || lowered(resource).is_some();
-            if due.contains(&resource) {
+            if due.contains_key(&resource) {
                 gaps.push((resource, Gap::PreparationDue));
             } else if self.settings.prepare && !is_intact {
                 gaps.push((resource, Gap::PreparationReverted));
@@ -493,7 +490,7 @@ impl<F: SharedFiles> Adviser<'_, F> {
                 config: &config,
                 configured: &options,
                 is_for_next_start: true,
-                may_get_device: false,
+                has_ceiling: edit.had_ceiling,
                 base: options,
                 next: options,
                 ..*self

@@ -1,19 +1,25 @@
 //! `prepare: true`: which resources of a VM the agent prepares by itself.
 //!
-//! Each preparation records the limits that it was for. The agent prepares only while the limits differ from that record, so
-//! it does so once on whichever node, and never sets again what an undo or another tool has taken back. A new configured size
-//! changes the limits that are percentages.
+//! Each preparation records the limits that it was for. The agent prepares while the limits differ from that record; a new
+//! configured size changes those that are percentages. It also prepares again when the VM has lost its range, unless the admin has
+//! declined it or a tool keeps taking it away.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use vm_autoscale_model::{
-    ConfiguredOptions, CpuMethod, LastBoot, MemoryMethod, Method, Resource, VmId, VmSettings,
+    ConfiguredOptions, CpuMethod, LastBoot, MemoryMethod, Method, Moment, Resource, VmId,
+    VmSettings,
 };
 use vm_autoscale_preparation::{PreparedRange, Ranges};
 use vm_autoscale_pve::Advice;
 use vm_autoscale_pve::advice::resize::size_of;
 
 use crate::reach::top;
+
+/// The agent gives up after it has restored a range this many times within [`REPEATS_WITHIN`]. A nightly playbook stays below that.
+const MOST_REPEATS: usize = 3;
+const REPEATS_WITHIN: Duration = Duration::from_secs(24 * 3600);
 
 /// The record for following `advice` in a VM with the settings `own` and the options `next`. It `plugs` if it grows through virtio-mem.
 /// See [`PreparedRange::lowered`].
@@ -47,6 +53,7 @@ pub(super) fn ranges(
             method,
             was_blocked: !grows && lowered.is_none() && advice.obstacles.contains_key(&resource),
             lowered,
+            repeated: Vec::new(),
         };
         (resource, range)
     };
@@ -64,6 +71,20 @@ pub(super) fn due(wanted: &Ranges, recorded: &Ranges, own: &VmSettings) -> Vec<R
             .is_some_and(|done| is_done(wanted, done))
     });
     open.map(|(resource, _)| *resource).collect()
+}
+
+/// The value of [`PreparedRange::repeated`] if the agent restores the range that was `done` once more, `now`. `None` if it gives up. A
+/// memory ceiling is never restored, because it changes what `memory` means.
+pub(super) fn repeat(done: &PreparedRange, now: Moment) -> Option<Vec<Moment>> {
+    if done.method == Method::Balloon || done.repeated.len() >= MOST_REPEATS {
+        return None;
+    }
+    let recent = done
+        .repeated
+        .iter()
+        .copied()
+        .filter(|at| now.since(*at) < REPEATS_WITHIN);
+    Some(recent.chain([now]).collect())
 }
 
 /// Whether the two records are for the same limits. That `auto` among the settings `own` has come to prefer virtio-mem is no new limit.

@@ -3,7 +3,8 @@
 use vm_autoscale_cluster::OwnedConfig;
 use vm_autoscale_model::{Candidate, MemoryAccount, Settings};
 use vm_autoscale_observe::{ContainerReadings, VmReadings};
-use vm_autoscale_pve::{Datacenter, StartNodes};
+use vm_autoscale_pve::start_rules::ANY_NODE;
+use vm_autoscale_pve::{Datacenter, StartNode, StartNodes};
 
 use crate::Refusal;
 
@@ -68,6 +69,11 @@ impl<F> Inputs<'_, F> {
 
     pub(crate) fn places(&self) -> Result<&StartNodes, Refusal> {
         known(&self.places)
+    }
+
+    /// This node. An undo and a repair also work if it is unknown.
+    pub(crate) fn here(&self) -> StartNode {
+        self.places.as_ref().map_or(ANY_NODE, |places| places.here)
     }
 
     /// The properties by which the settings select the guest.

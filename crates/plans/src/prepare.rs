@@ -26,7 +26,7 @@ pub struct PrepareOrder {
     pub only_needed: bool,
     /// Limits of `manage` that are not stored, for a preview.
     pub limits: AdminLimits,
-    /// Whether the caller may change `args`, which Proxmox VE allows only to root. Others get a ceiling instead of virtio-mem.
+    /// Whether the caller may change `args`, which Proxmox VE allows only to root.
     pub is_root: bool,
 }
 
@@ -110,7 +110,9 @@ impl GuestCommand for Prepare {
                 prepared.done = prepared.has_changes();
                 prepared.reach.needs_prepare = false;
                 prepared.reach.ranges = ranges;
-                let (found, _) = guest.preparation(inputs.files)?.next_start(false);
+                let (found, _) = guest
+                    .preparation(inputs.files)?
+                    .next_start(inputs.here(), false);
                 prepared.warnings = found.sentences(guest.vm);
                 prepared.pending.clone_from(&guest.config.pending);
                 Ok(Plan::last([]))
@@ -145,7 +147,6 @@ impl Prepare {
             _ => return Ok(Plan::last([])),
         }
         let ranges = std::mem::take(&mut assessment.advised.ranges);
-        let given_up = assessment.advised.given_up;
         let (mut prepared, change) = advise(inputs, assessment, self.order)?;
         let obstacle = balloon_obstacle(inputs, &change)?;
         if self.phase == Phase::Show {
@@ -159,14 +160,6 @@ impl Prepare {
         if change.virtio_mem.is_some() && !self.order.is_root {
             return Err(Refusal::OnlyRoot);
         }
-        let given_up = given_up.filter(|_| change.virtio_mem == Some(DeviceChange::Remove));
-        let change = if given_up.is_some() {
-            change.giving_up_virtio_mem()
-        } else {
-            change
-        };
-        self.corrections
-            .extend(given_up.map(Correction::WithoutVirtioMem));
         // A stopped VM gets memory hotplug at once, so its file does not reveal that the guest has never booted with it.
         let hotplug = prepared.set.iter().find(|it| it.option == "hotplug");
         let adds_dimms = hotplug.is_some_and(|it| it.value.contains("memory"))
@@ -258,7 +251,7 @@ fn advise(
         not_advised: advice.not_advised,
         not_known: advice.not_known,
         costs: advice.costs,
-        warnings: preparation.next_start(false).0.sentences(vm),
+        warnings: preparation.next_start(inputs.here(), false).0.sentences(vm),
         start: advice.start,
         growth,
         notes: cpu_notes(vm, &own, &next)
@@ -335,7 +328,7 @@ impl GuestCommand for UndoPrepare {
                 return Err(Refusal::OnlyRoot);
             }
             // The VM keeps its ceiling until its power cycle, so it still needs `shares: 0`. The agent repairs only managed VMs.
-            let (found, _) = preparation.next_start(false);
+            let (found, _) = preparation.next_start(inputs.here(), false);
             if !self.has_repaired && found.repairs.contains(&Repair::Shares) {
                 let plan = writing::repair(inputs, false, false)?;
                 self.has_repaired = true;

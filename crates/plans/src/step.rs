@@ -4,6 +4,7 @@ use vm_autoscale_cluster::restore::SetCommand;
 use vm_autoscale_cluster::{Denied, OwnedConfig, SharedFiles};
 use vm_autoscale_model::{Actor, Mib, OutcomeCause, ReleaseWarning, Setting, Undone};
 use vm_autoscale_preparation::{Change, Repair};
+use vm_autoscale_pve::StartNode;
 
 /// One action on a guest.
 #[derive(Debug, Clone)]
@@ -92,6 +93,8 @@ pub enum FileEdit {
     },
     /// See [`OwnedConfig::repair`].
     Repair {
+        /// The node of the VM.
+        node: StartNode,
         /// Whether the guest may not bring its DIMMs online at boot.
         doubts_dimms: bool,
         /// The setting `record_in_notes`.
@@ -127,10 +130,11 @@ impl FileEdit {
             }
             Self::Write { change, in_notes } => present.write(files, change, runs, *in_notes)?,
             Self::Repair {
+                node,
                 doubts_dimms,
                 in_notes,
             } => {
-                result.repairs = present.repair(files, runs, *doubts_dimms, *in_notes)?;
+                result.repairs = present.repair(files, runs, *node, *doubts_dimms, *in_notes)?;
             }
             Self::UndoPreparation => {
                 let (change, undone) = present.preparation(files)?.undo();

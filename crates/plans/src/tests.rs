@@ -7,6 +7,7 @@ mod corrections;
 mod floors;
 mod orders;
 mod proxmox;
+mod starts;
 mod states;
 
 use std::collections::BTreeMap;
@@ -39,6 +40,7 @@ fn places() -> StartNodes {
     };
     StartNodes {
         virtio_mem: Default::default(),
+        cpus_elsewhere: Default::default(),
         ceiling: None,
         here,
         others: Vec::new(),
@@ -59,6 +61,7 @@ struct Node {
     files: Files,
     readings: CommandReadings,
     settings: Settings,
+    places: StartNodes,
 }
 
 impl Node {
@@ -79,6 +82,7 @@ impl Node {
             files,
             readings,
             settings: Settings::default(),
+            places: places(),
         }
     }
 
@@ -157,7 +161,7 @@ impl Node {
             guest: &self.guest(),
             settings: &self.settings,
             datacenter: Ok(Datacenter::default()),
-            places: Ok(places()),
+            places: Ok(self.places.clone()),
             readings: &self.readings,
         });
         assert_eq!(self.files.version.get(), version);

@@ -61,12 +61,15 @@ pub(crate) fn repair(
     in_notes: bool,
 ) -> Result<Plan, Refusal> {
     let guest = inputs.guest;
-    let (found, change) = guest.preparation(inputs.files)?.next_start(doubts_dimms);
+    let (found, change) = guest
+        .preparation(inputs.files)?
+        .next_start(inputs.here(), doubts_dimms);
     if found.repairs.is_empty() {
         return Ok(Plan::default());
     }
     let mut plan = raise_balloon(inputs, &change)?;
     plan.steps.push(Step::Edit(FileEdit::Repair {
+        node: inputs.here(),
         doubts_dimms,
         in_notes,
     }));

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::awaited::as_stored;
 use crate::file::{
     GuestFile, Values, agree, are_same, number, options, overlay, text, top, with_settings,
 };
@@ -43,6 +44,8 @@ pub struct Change {
     pub(crate) deflation: Option<bool>,
     /// The change of the virtio-mem device in `args`.
     pub virtio_mem: Option<DeviceChange>,
+    /// The resources that get a new preparation.
+    prepared_for: Vec<Resource>,
     /// The new record, still without the editions of the targets.
     pub(crate) record: Record,
     /// The pending values that `qm set` must apply to the running VM afterwards.
@@ -93,14 +96,8 @@ impl Change {
     /// Stores that the VM is prepared for `ranges`.
     #[must_use]
     pub fn for_ranges(mut self, ranges: Ranges) -> Self {
+        self.prepared_for.extend(ranges.keys());
         self.record.ranges.extend(ranges);
-        self
-    }
-
-    /// Stores that virtio-mem has never worked in the guest.
-    #[must_use]
-    pub fn giving_up_virtio_mem(mut self) -> Self {
-        self.record.has_given_up_virtio_mem = true;
         self
     }
 
@@ -129,6 +126,7 @@ impl Preparation<'_> {
     /// The change that only brings the record up to date. A resource that needs a repair keeps the evidence for it.
     pub fn no_change(&self) -> Change {
         let mut record = self.record.clone();
+        record.awaited.settle(self.file.config, self.file.lines);
         for resource in Resource::ALL {
             if !matches!(
                 self.state(resource),
@@ -362,8 +360,12 @@ impl Preparation<'_> {
     /// The reason why the VM would no longer start.
     pub fn apply(&self, change: &Change, runs: bool) -> Result<Applied, String> {
         let file = &self.file;
-        let values = change.differences(file.lines);
+        let mut values = change.differences(file.lines);
         let lines = self.new_lines(change, runs);
+        let args = lines.at_next_start("args");
+        if args != file.lines.at_next_start("args") {
+            values.insert("args".to_owned(), as_stored("args", args));
+        }
         let text = lines.text();
         let config = VmConfig::parse(&text);
         if let (None, Some(why)) = (start_fault(file.config), start_fault(&config)) {
@@ -371,6 +373,10 @@ impl Preparation<'_> {
         }
 
         let (mut record, mut configured) = (change.record.clone(), file.configured);
+        for resource in &change.prepared_for {
+            record.awaited.forget_dropped(*resource, file.lines);
+        }
+        record.awaited.record_write(file.lines, &lines, &config);
         let mut touched = Vec::from_iter(
             change
                 .others
@@ -456,23 +462,43 @@ impl Preparation<'_> {
         })
     }
 
+    /// The `args` of the next start after `change`. While our value is pending, the admin's words come from the active line.
+    pub(crate) fn args_after(&self, change: &Change) -> Option<String> {
+        let (lines, next) = (self.file.lines, self.file.config.next());
+        let (mut device, mut deflates) = (change.virtio_mem, change.deflation);
+        let mut args = lines.at_next_start("args").map(str::to_owned);
+        if self.record.awaited.has_own_args(lines) {
+            args = lines.active("args").map(str::to_owned);
+            device = device.or(Some(
+                next.virtio_mem
+                    .map_or(DeviceChange::Remove, DeviceChange::Set),
+            ));
+            let has_argument = lines
+                .at_next_start("args")
+                .is_some_and(|args| args.contains(deflation::ARGUMENT));
+            deflates = deflates.or(self.record.deflate_on_oom.then_some(has_argument));
+        }
+        if let Some(deflates) = deflates {
+            let rest = args.as_deref().and_then(deflation::removed_from);
+            args = rest.or(args).filter(|rest| !rest.is_empty());
+            if deflates {
+                args = Some(deflation::added_to(args.as_deref()));
+            }
+        }
+        if device.is_none() && deflates.is_none() {
+            return args;
+        }
+        // The device always comes first, so that the same parts give the same text.
+        Device::replaced_in(
+            args.as_deref(),
+            device.map_or(next.virtio_mem, DeviceChange::device),
+        )
+    }
+
     fn new_lines(&self, change: &Change, runs: bool) -> ConfigLines {
         let mut lines = self.file.lines.clone();
-        let args = lines.at_next_start("args");
-        let args = change.deflation.and_then(|adds| {
-            if adds {
-                return Some(Some(deflation::added_to(args)));
-            }
-            let rest = deflation::removed_from(args?)?;
-            Some((!rest.is_empty()).then_some(rest))
-        });
-        let with_device = change.virtio_mem.map(|change| {
-            let earlier = args
-                .as_ref()
-                .map_or(lines.at_next_start("args"), Option::as_deref);
-            Device::replaced_in(earlier, change.device())
-        });
-        let args = with_device.or(args);
+        let args = Some(self.args_after(change))
+            .filter(|args| args.as_deref() != lines.at_next_start("args"));
         let now = change.targets.iter().flat_map(|target| &target.now);
         for (option, value) in now.filter(|_| runs) {
             lines.set_now(option.name(), value.as_deref());

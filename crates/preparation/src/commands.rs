@@ -24,6 +24,8 @@ pub struct SizeEdit {
     pub before: ConfiguredOptions,
     /// The new `cores` or `memory`, in vCPUs or MiB, if the admin has changed nothing else.
     pub ceiling: Option<f64>,
+    /// Whether the preparation before the edit had a ceiling.
+    pub had_ceiling: bool,
     /// The size to which the edit has lowered the balloon of a running VM, because of our `shares: 0`.
     pub lowered_to: Option<Mib>,
     edit: Edit,
@@ -108,6 +110,7 @@ impl Preparation<'_> {
             before: file.options(&edit.base.plain),
             ceiling: (edit.kind == EditKind::Ceiling && edit.base.has_ceiling(file))
                 .then(|| file.ceiling(&edit.as_is.written)),
+            had_ceiling: edit.base.has_ceiling(file),
             edit: Edit::clone(edit),
         })
     }
@@ -185,7 +188,6 @@ impl Preparation<'_> {
             change.virtio_mem = Some(DeviceChange::Remove);
             undone.restored.push("args".to_owned());
         }
-        change.record.has_given_up_virtio_mem = false;
         change.record.is_undone |= !undone.restored.is_empty();
         undone.restored.sort();
         undone.restored.dedup();
@@ -202,6 +204,29 @@ impl Preparation<'_> {
             range.lowered = Some([(vm, LastBoot::NoDriver)].into());
         }
         change
+    }
+
+    /// Adds to `change` that the CPU options are taken back, if `prepare` has turned CPU hotplug on. Returns whether it has.
+    pub(crate) fn undo_cpu_hotplug(&self, change: &mut Change) -> bool {
+        let mut features = self.features();
+        let Some((name, option)) = features.find(|(name, _)| *name == "hotplug") else {
+            return false;
+        };
+        let before = option.before.as_deref().unwrap_or_default();
+        if before.contains("cpu") {
+            return false;
+        }
+        let now = self.file.lines.at_next_start(name).unwrap_or_default();
+        if now.contains("memory") && !before.contains("memory") {
+            let others = Vec::from_iter(now.split(',').filter(|word| *word != "cpu"));
+            self.add_features(change, &[Setting::new(name, others.join(","))]);
+        } else {
+            change.others.insert(name.clone(), option.before.clone());
+        }
+        if !change.has_target(Resource::Cpu) {
+            self.undo_resource(change, &mut Undone::default(), Resource::Cpu);
+        }
+        true
     }
 
     fn undo_resource(&self, change: &mut Change, undone: &mut Undone, resource: Resource) {

@@ -12,6 +12,7 @@
 //! Only our record, our line in the notes and our device in `args` are evidence. A VM that merely has the values of a prepared one is plain, because a
 //! fleet from one template has many such likenesses.
 
+mod awaited;
 mod change;
 mod commands;
 mod file;
@@ -132,11 +133,6 @@ impl<'a> Preparation<'a> {
         self.file.config.next().virtio_mem.is_some()
     }
 
-    /// Whether virtio-mem was given up, because it has never worked in the guest.
-    pub fn has_given_up_virtio_mem(&self) -> bool {
-        self.record.has_given_up_virtio_mem
-    }
-
     /// Whether `prepare` has given the VM a `memory` that only its balloon keeps from it at its next start.
     pub fn has_memory_ceiling(&self) -> bool {
         let edition = self.memory.state.edition();
@@ -227,7 +223,7 @@ fn own_record(file: &GuestFile<'_>, stored: &Record, line: &Line) -> (Record, So
     let mut source = Source::Record;
     if let Some(intent) = record.intent.take()
         && (intent.values.iter())
-            .all(|(name, value)| file.lines.at_next_start(name) == value.as_deref())
+            .all(|(name, value)| awaited::as_stored(name, file.lines.at_next_start(name)) == *value)
     {
         (record, source) = (intent.record, Source::Intent);
     }

@@ -7,12 +7,12 @@ use std::fmt;
 
 use crate::Preparation;
 use crate::change::{Change, Timing, start_fault};
-use crate::file::{agree, are_same, number, top};
+use crate::file::{Values, agree, are_same, number, top};
 use crate::record::Edition;
 use crate::state::{Origin, Source, State};
 use vm_autoscale_model::{Mib, Resource, SizeOption, VmId};
 use vm_autoscale_pve::advice::DeviceChange;
-use vm_autoscale_pve::{Hotplug, VmConfig, start_rules, virtio_mem};
+use vm_autoscale_pve::{Hotplug, StartNode, VmConfig, start_rules, virtio_mem};
 
 /// The result of the check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -38,6 +38,14 @@ pub enum Repair {
     TakenBack(Resource),
     /// This option does not go with our virtio-mem device, which is taken out.
     VirtioMem(virtio_mem::Conflict),
+    /// Our device has a larger `maxmem` than it needs, or than the node allows.
+    WideDevice,
+    /// This option in `args` does not go with our CPU hotplug, so the CPU options are taken back.
+    CpuHotplug(&'static str),
+    /// Our `cores` are more than the node has CPUs.
+    Cores,
+    /// The admin has changed the active `args`, which our pending value would replace.
+    Args,
     /// The record or the file lags behind a power cycle, a rollback or a command of the agent. The admin need not know.
     Outdated,
 }
@@ -65,6 +73,8 @@ pub enum Conflict {
     Unheld(SizeOption, u64),
     /// The configured `balloon` would leave no memory to a guest whose DIMMs stay offline.
     DimmsBelowBalloon,
+    /// The file has several lines for `args`, of which only the last one counts.
+    SeveralArgs,
     /// The VM has the values of a preparation of this other VM, but neither a record nor the line in its notes.
     LooksPrepared(VmId),
 }
@@ -105,7 +115,11 @@ impl fmt::Display for Repair {
                 "its memory is back at the configured size, but `shares: 0` of its preparation remains"
             }
             Self::VirtioMem(conflict) => return write!(f, "{conflict}, so the device must be taken out of args"),
-Self::Outdated => "the record of its preparation is outdated",
+            Self::WideDevice => "the address range of its virtio-mem device would keep the VM from starting on a CPU with 39 address bits",
+            Self::CpuHotplug(option) => return write!(f, "`-{option}` in args does not go with the CPU hotplug of its preparation, so that must be taken back"),
+            Self::Cores => "this node has fewer CPUs than the cores of its preparation, so the VM would not start",
+            Self::Args => "args was edited, and the pending value of its preparation would drop that edit",
+            Self::Outdated => "the record of its preparation is outdated",
         })
     }
 }
@@ -139,6 +153,7 @@ impl Conflict {
                 "the guest may boot without its DIMMs, and would then hang because balloon is below memory; \
                  run `qm set {vm} --delete balloon`, or remove memory from hotplug"
             ),
+            Self::SeveralArgs => "its file has several lines for args, and Proxmox VE keeps only the last one; join them into one line".to_owned(),
             Self::LooksPrepared(like) => format!(
                 "the VM has the options that `prepare` gave to VM {like}, but nothing shows that it is a copy of that VM, so they count \
                  as yours; if it is a copy, set its size with `qm set {vm} --cores N --memory MIB --delete vcpus,balloon,shares`"
@@ -148,27 +163,35 @@ impl Conflict {
 }
 
 impl Preparation<'_> {
-    /// Checks the next start, and returns the findings with the change that makes their repairs. `doubts_dimms` says that the guest
-    /// may not bring its DIMMs online at boot; that also goes for a guest whose memory hotplug is still pending.
-    pub fn next_start(&self, doubts_dimms: bool) -> (NextStart, Change) {
+    /// Checks the next start on `node`, and returns the findings with the change that makes their repairs. `doubts_dimms` says that the
+    /// guest may not bring its DIMMs online at boot; that also goes for a guest whose memory hotplug is still pending.
+    pub fn next_start(&self, node: StartNode, doubts_dimms: bool) -> (NextStart, Change) {
         let (mut found, mut change) = (NextStart::default(), self.no_change());
         if !self.file.is_vm() {
             return (found, change);
         }
         let is_outdated = self.source != Source::Record
             || self.stored.intent.is_some()
-            || change.record.histories != self.record.histories;
+            || change.record.histories != self.record.histories
+            || change.record.awaited != self.record.awaited;
         for resource in Resource::ALL {
             if let Some((repair, edition, timing)) = self.repair_of(resource) {
                 found.repairs.push(repair);
                 self.set(&mut change, edition.clone(), timing);
             }
         }
-        let conflict = virtio_mem::conflict(self.file.config.next(), start_rules::ANY_NODE.limits);
-        if let Some(conflict) = conflict.filter(|_| self.has_virtio_mem()) {
-            found.repairs.push(Repair::VirtioMem(conflict));
-            change.virtio_mem = Some(DeviceChange::Remove);
+        if let Some(option) = start_rules::argument_against_cpu_hotplug(self.file.config.next())
+            && self.undo_cpu_hotplug(&mut change)
+        {
+            found.repairs.push(Repair::CpuHotplug(option));
         }
+        if !change.has_target(Resource::Cpu)
+            && let Some(edition) = self.with_cores_of(node)
+        {
+            found.repairs.push(Repair::Cores);
+            self.set(&mut change, edition, Timing::Stay);
+        }
+        self.check_args(node, &mut found, &mut change);
         if !self.file.config.template {
             let as_configured = self.file.config.next_as_configured(&self.file.configured);
             self.check_start(&as_configured, &mut found);
@@ -193,6 +216,48 @@ impl Preparation<'_> {
             found.repairs.push(Repair::Outdated);
         }
         (found, change)
+    }
+
+    /// The edition with which the VM starts on `node`, if only our `cores` prevent that.
+    fn with_cores_of(&self, node: StartNode) -> Option<Edition> {
+        let (file, cpus) = (&self.file, node.cpus?);
+        let State::Prepared(now) = self.state(Resource::Cpu) else {
+            return None;
+        };
+        let cores = cpus / file.sockets().max(1);
+        let fits = |values: &Values| file.ceiling(values) <= cpus.into();
+        if fits(&now.written) || !fits(&now.plain) {
+            return None;
+        }
+        let mut written = now.written.clone();
+        written.insert(SizeOption::Cores, Some(cores.to_string()));
+        Some(Edition {
+            size: now.size,
+            ..now.followed_by(file, now.plain.clone(), file.fitted(written))
+        })
+    }
+
+    fn check_args(&self, node: StartNode, found: &mut NextStart, change: &mut Change) {
+        if self.has_virtio_mem() && self.file.lines.has_several("args") {
+            found.conflicts.push(Conflict::SeveralArgs);
+        }
+        // The device is checked against the edited arguments once they are pending.
+        if self.args_after(change).as_deref() != self.file.lines.at_next_start("args") {
+            return found.repairs.push(Repair::Args);
+        }
+        let mut next = self.file.config.next().clone();
+        let Some(device) = next.virtio_mem else {
+            return;
+        };
+        let narrowed = device.narrowed(&next, node.limits);
+        next.virtio_mem = narrowed.or(Some(device));
+        if let Some(conflict) = virtio_mem::conflict(&next, node.limits) {
+            found.repairs.push(Repair::VirtioMem(conflict));
+            change.virtio_mem = Some(DeviceChange::Remove);
+        } else if let Some(narrowed) = narrowed {
+            found.repairs.push(Repair::WideDevice);
+            change.virtio_mem = Some(DeviceChange::Set(narrowed));
+        }
     }
 
     /// The repair that the state of `resource` asks for, with the edition to write.

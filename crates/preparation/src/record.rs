@@ -1,12 +1,13 @@
 //! The record of what `prepare` and `rightsize` have written to a guest, `/etc/pve/vm-autoscale/prepared/<vmid>.json`.
 //!
 //! The record is written before the guest changes, so a command that is killed can be repeated or undone. It outlasts a release and
-//! an undo, because a snapshot can bring earlier values back. It never holds `args`, which can hold secrets.
+//! an undo, because a snapshot can bring earlier values back. It holds only a digest of `args`, which can hold secrets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::awaited::Awaited;
 use crate::file::{GuestFile, Values, agree, are_same, number, options, parse, resource_of, top};
 use crate::legacy;
 use vm_autoscale_model::{
@@ -33,9 +34,6 @@ pub struct Record {
     pub(crate) options: BTreeMap<String, PreparedOption>,
     /// Whether `prepare` added `deflate-on-oom` to `args`.
     pub(crate) deflate_on_oom: bool,
-    /// Whether the agent has taken a virtio-mem device out that never worked.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) has_given_up_virtio_mem: bool,
     /// Whether the last command was `prepare --undo`.
     #[serde(default)]
     pub(crate) is_undone: bool,
@@ -45,6 +43,8 @@ pub struct Record {
     /// The limits of the last finished preparation. They outlast an undo.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) ranges: BTreeMap<Resource, PreparedRange>,
+    #[serde(default, skip_serializing_if = "Awaited::is_empty")]
+    pub(crate) awaited: Awaited,
     /// A change that has begun.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) intent: Option<Box<Intent>>,
@@ -145,7 +145,7 @@ pub(crate) struct Written {
     pub(crate) earlier: Vec<Option<String>>,
 }
 
-/// The limits for which a resource was prepared. With `prepare: true`, the agent does not prepare for the same ones again.
+/// The limits for which a resource was prepared. With `prepare: true`, the agent restores what a tool takes away.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PreparedRange {
     /// The minimum, if one was set.
@@ -159,6 +159,9 @@ pub struct PreparedRange {
     /// If the ceiling had to be lowered: the VMs whose boots were not measured then. A measurement can make room for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lowered: Option<BTreeMap<VmId, LastBoot>>,
+    /// The recent times at which the agent has prepared the VM for these limits again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub repeated: Vec<Moment>,
 }
 
 impl Stored for Record {

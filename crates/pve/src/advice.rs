@@ -7,6 +7,7 @@
 mod ceiling;
 mod costs;
 pub mod deflation;
+mod doubt;
 pub mod resize;
 pub mod terraform;
 mod virtio_mem;
@@ -33,7 +34,9 @@ pub struct StartNodes {
     pub here: StartNode,
     /// The other nodes on which high availability may start the VM, by name; empty if it starts on this node only.
     pub others: Vec<(String, StartNode)>,
-    /// The memory of the smallest of these nodes; `None` if it is unknown for any.
+    /// The CPUs of each other node of the cluster that has reported them, by name. The VM must still be able to migrate there.
+    pub cpus_elsewhere: BTreeMap<String, u32>,
+    /// The memory of the smallest of this node and the `others`; `None` if it is unknown for any.
     pub memory: Option<Mib>,
     /// The highest ceiling that this node can hold beside its other VMs; `None` if that was not checked.
     pub ceiling: Option<Mib>,
@@ -51,6 +54,7 @@ impl StartNodes {
         Self {
             here,
             others: Vec::new(),
+            cpus_elsewhere: BTreeMap::new(),
             memory: None,
             ceiling: None,
             virtio_mem: Support::default(),
@@ -68,6 +72,17 @@ impl StartNodes {
     /// The number of CPUs of the smallest node; `None` if the number is unknown for any node.
     pub fn cpus(&self) -> Option<u32> {
         self.nodes().map(|(_, node)| node.cpus).min().flatten()
+    }
+
+    /// The smallest other node that has the CPUs for `config`, with their number.
+    fn smallest_for(&self, config: &VmConfig) -> Option<(&str, u32)> {
+        let nodes = self
+            .cpus_elsewhere
+            .iter()
+            .map(|(name, cpus)| (name.as_str(), *cpus));
+        nodes
+            .filter(|(_, cpus)| *cpus >= config.max_vcpus())
+            .min_by_key(|(_, cpus)| *cpus)
     }
 
     /// The obstacles to a start on any of the nodes, certain refusals first.
@@ -350,7 +365,11 @@ impl<'a> Adviser<'a> {
             self.attempt("more cores", Some(Resource::Cpu), step);
             self.running = running;
         }
+        if methods.vcpus || methods.cpu_limit {
+            self.name_smallest_node(&before, wish);
+        }
         self.advise_memory(wish, methods);
+        self.keep_disk_queues();
         if methods.balloon && !self.config.has_balloon() {
             // The options that replace a ceiling all wait for the power cycle.
             self.running.take_if(|_| self.advice.plain_memory.is_some());
@@ -361,10 +380,24 @@ impl<'a> Adviser<'a> {
         self.advice
     }
 
+    /// Says if the VM gets fewer cores than the wish, so that it still starts on a node that could run it `before`.
+    fn name_smallest_node(&mut self, before: &VmConfig, wish: TargetSize) {
+        let possible = wish.cpu.ceil().min(self.places.cpus().unwrap_or_default());
+        if let Some((node, cpus)) = self.places.smallest_for(before)
+            && cpus < possible
+        {
+            let why = format!(
+                "node {node} has only {cpus} CPUs, and a VM with more cores could not start there"
+            );
+            self.advice
+                .refuse(Resource::Cpu, &format!("more than {cpus} vCPUs"), why);
+        }
+    }
+
     /// Where the balloon may serve, DIMMs are not advised: nothing shows whether the guest would bring them online.
     fn advise_memory(&mut self, wish: TargetSize, methods: Methods) {
-        if methods.choose_virtio_mem(&self.config, self.places) {
-            return self.advise_virtio_mem(wish, methods.plain_memory);
+        if methods.choose_virtio_mem(&self.config) {
+            return self.advise_virtio_mem(wish, methods);
         }
         if methods.virtio_mem != VirtioMemUse::Ignored {
             self.remove_virtio_mem();
@@ -372,8 +405,8 @@ impl<'a> Adviser<'a> {
         let had_dimms = self.config.hotplug.contains(&Hotplug::Memory);
         if methods.ceiling {
             let step = ceiling::ceiling_step(&self.config, self.places, wish);
-            let can_have_dimms =
-                methods.dimms && dimm_step(&self.config, self.places, wish).is_ok();
+            let can_have_dimms = methods.dimms
+                && self.would_take(Resource::Memory, dimm_step(&self.config, self.places, wish));
             let step = step.map_err(|why| match can_have_dimms {
                 true => format!(
                     "{why}; if the guest brings DIMMs online, set `memory.method: dimm` to use memory hotplug instead"
@@ -408,9 +441,19 @@ impl<'a> Adviser<'a> {
         name_vhost_limit(&mut self.advice, &self.config, self.places, wish);
     }
 
-    /// Tries a step that changes `resource`, and advises it if no obstacle of that resource is left on any node.
-    fn attempt(&mut self, name: &str, resource: Option<Resource>, step: MissingOptions) {
-        let checked = step.and_then(|step| {
+    /// Whether `step` has options for `resource`, and would be advised.
+    fn would_take(&self, resource: Resource, step: MissingOptions) -> bool {
+        self.check(Some(resource), step)
+            .is_ok_and(|(step, _)| !step.is_empty())
+    }
+
+    /// A step that changes `resource`, with the configuration after it, if no obstacle of that resource is left on any node.
+    fn check(
+        &self,
+        resource: Option<Resource>,
+        step: MissingOptions,
+    ) -> Result<(Vec<AdvisedOption>, VmConfig), String> {
+        step.and_then(|step| {
             let settings: Vec<&Setting> = step.iter().map(|line| &line.setting).collect();
             let next = self.config.with(&settings);
             let obstacles = resource.filter(|_| !step.is_empty()).map(|it| self.places.obstacles_of(&[it], &next));
@@ -425,8 +468,12 @@ impl<'a> Adviser<'a> {
                 )),
                 None => Ok((step, next)),
             }
-        });
-        match checked {
+        })
+    }
+
+    /// Advises `step` if it passes the [check](Self::check), and otherwise says why the VM does not get `name`.
+    fn attempt(&mut self, name: &str, resource: Option<Resource>, step: MissingOptions) {
+        match self.check(resource, step) {
             Ok((step, next)) => {
                 if !step.is_empty() {
                     self.advice
@@ -583,6 +630,9 @@ fn more_cores(
     };
     // `cores` is per socket. The division rounds down, so the total stays within the limits.
     let useful = config.affinity.unwrap_or(u32::MAX);
+    let cpus = places
+        .smallest_for(config)
+        .map_or(cpus, |(_, smallest)| smallest.min(cpus));
     let cores = wish.cpu.ceil().min(cpus).min(useful) / config.sockets.max(1);
     if config.sockets.saturating_mul(cores) <= config.max_vcpus() {
         return Ok(None);
@@ -716,6 +766,11 @@ fn dimm_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> Missin
 fn balloon_step(config: &VmConfig) -> MissingOptions {
     if let Some(why) = config.pinned_because() {
         return Err(why.to_string());
+    }
+    if config.args.has("device", "virtio-balloon") {
+        return Err(
+            "args has a balloon device of its own, and QEMU refuses a second one".to_owned(),
+        );
     }
     Ok(vec![
         line(

@@ -18,6 +18,7 @@ pub use container::ContainerOptions;
 pub use lines::ConfigLines;
 pub(super) use value::cpu_count;
 
+use crate::Args;
 use crate::virtio_mem::Device;
 use vm_autoscale_model::{Cores, Mib, Setting, VmName, sanitize};
 
@@ -34,9 +35,6 @@ const SIZES: [&str; 10] = [
     "vcpus",
     "cpulimit",
 ];
-
-/// The length limit of the stored `args`, in characters.
-const ARGS_MAX: usize = 4096;
 
 /// The maximum number of listed problems of one file.
 const PROBLEMS_MAX: usize = 10;
@@ -115,9 +113,13 @@ pub struct VmConfig {
     pub machine: Option<String>,
     /// The architecture (`arch`); `None` means that of the node.
     pub arch: Option<String>,
-    /// Additional arguments for QEMU (`args`), sanitised and limited in length. They come last on the command line, so
-    /// they override earlier ones. The words of our virtio-mem device are left out.
-    pub args: Option<String>,
+    /// Additional arguments for QEMU (`args`). They come last on the command line, so they override earlier ones. The words of our
+    /// virtio-mem device are left out.
+    pub args: Args,
+    /// Whether `args` has a quote or an escape without an end. QEMU then gets none of its words, not even ours.
+    pub has_broken_args: bool,
+    /// Whether the VM has a hookscript other than our example `make-room.sh`.
+    pub has_foreign_hookscript: bool,
     /// Our virtio-mem device in `args`.
     pub virtio_mem: Option<Device>,
     /// Whether the VM runs without KVM (`kvm: 0`).
@@ -203,7 +205,9 @@ impl Default for VmConfig {
             ostype: "other".to_owned(),
             machine: None,
             arch: None,
-            args: None,
+            args: Args::default(),
+            has_broken_args: false,
+            has_foreign_hookscript: false,
             virtio_mem: None,
             is_emulated: false,
             cpu_model: None,
@@ -342,9 +346,12 @@ impl VmConfig {
             "arch" => self.arch = Some(value::word(text)?),
             "args" => {
                 let (device, rest) = Device::find(text).unzip();
-                self.args = Some(sanitize(rest.as_deref().unwrap_or(text), ARGS_MAX));
+                let args = Args::split(rest.as_deref().unwrap_or(text));
+                self.has_broken_args = args.is_none();
+                self.args = args.unwrap_or_default();
                 self.virtio_mem = device;
             }
+            "hookscript" => self.has_foreign_hookscript = !text.ends_with("/make-room.sh"),
             "kvm" => self.is_emulated = value::boolean(text) == Ok(false),
             "affinity" => self.affinity = Some(value::cpu_count(text)?),
             "amd-sev" | "intel-tdx" => self.confidential = true,

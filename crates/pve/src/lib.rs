@@ -3,6 +3,7 @@
 //! This crate knows the behaviour of Proxmox VE. It does not decide.
 
 pub mod advice;
+mod args;
 pub mod capability;
 mod certificate;
 pub mod cgroup;
@@ -39,6 +40,7 @@ pub mod virtio_mem;
 pub mod vmlist;
 
 pub use advice::{Advice, Methods, StartNodes, advise};
+pub use args::Args;
 pub use capability::{Running, TargetSize, capabilities};
 pub use certificate::{certificates_of, page_certificate};
 pub use cgroup::Cgroup;

@@ -1,13 +1,15 @@
 //! Checks whether Proxmox VE and QEMU start a VM with a given configuration on a given node.
 //!
 //! Each rule in the table has its source: a line of qemu-server (9.2.6) or a part of QEMU. An unknown result is an
-//! obstacle of its own kind, so that the agent never advises a configuration that may not start. The functions have no
+//! obstacle of its own kind, so that the agent never advises a configuration that may not start. The rules have no
 //! side effects.
 
 use serde::Serialize;
 
 use super::config_file::{Hotplug, Hugepages, VmConfig};
 use super::ladder::{DimmLimits, Ladder};
+use vm_autoscale_host::CpuTimes;
+use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{CapabilityCause, Mib, Resource};
 
 /// The first machine version into which vCPUs can be plugged (QemuServer.pm:3385).
@@ -28,6 +30,17 @@ pub struct StartNode {
     pub cpus: Option<u32>,
     /// The limits of DIMMs.
     pub limits: DimmLimits,
+}
+
+impl StartNode {
+    /// This node. Blocks.
+    pub fn read(layout: &Layout) -> Self {
+        let times = CpuTimes::read(&layout.proc()).ok();
+        Self {
+            cpus: times.map(|times| times.cpus().floor()),
+            limits: DimmLimits::read(layout),
+        }
+    }
 }
 
 /// The reason why a start fails or may fail.
@@ -186,32 +199,28 @@ fn cpu_hotplug(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
 /// Proxmox VE plugs each vCPU with the model and the topology of the configuration. Options in `args` come last and
 /// override these, so that the plugged vCPUs do not match ("invalid CPU type", "APIC ID … exists").
 fn cpu_args(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
-    let args = config
+    let option = argument_against_cpu_hotplug(config)?;
+    unknown(format!(
+        "args sets -{option}, which is incompatible with vCPU hotplug"
+    ))
+}
+
+/// The option in `args` that does not go with the CPU hotplug of `config`, if there is one.
+pub fn argument_against_cpu_hotplug(config: &VmConfig) -> Option<&'static str> {
+    let names = ["cpu", "smp", "machine", "M", "accel", "numa", "readconfig"];
+    config
         .args
-        .as_deref()
-        .filter(|_| plugs(config, Hotplug::Cpu))?;
-    options(
-        args,
-        &["cpu", "smp", "machine", "M", "accel", "numa", "readconfig"],
-    )
-    .map(|option| format!("args sets -{option}, which is incompatible with vCPU hotplug"))
-    .and_then(unknown)
+        .first_of(&names)
+        .filter(|_| plugs(config, Hotplug::Cpu))
 }
 
 fn memory_args(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
-    let args = config
-        .args
-        .as_deref()
-        .filter(|_| plugs(config, Hotplug::Memory))?;
     // Memory hotplug needs NUMA, whose nodes list the CPUs of the configuration, not those of `-smp`.
-    let option = options(
-        args,
-        &["m", "cpu", "smp", "machine", "M", "numa", "readconfig"],
-    );
-    let option = option.or(args.contains("memory-backend").then_some("object"));
-    option
-        .map(|option| format!("args sets -{option}, which may be incompatible with memory hotplug"))
-        .and_then(unknown)
+    let option = memory_argument(config).or(config.args.first_of(&["smp"]));
+    let option = option.filter(|_| plugs(config, Hotplug::Memory))?;
+    unknown(format!(
+        "args sets -{option}, which may be incompatible with memory hotplug"
+    ))
 }
 
 /// Whether neither the CPU nor `args` can prevent a start with `memory` in place of the configured size. QEMU refuses memory
@@ -228,39 +237,36 @@ pub fn can_start_larger(config: &VmConfig, memory: Mib, node: StartNode) -> bool
 
 /// Whether the VM has a 32-bit CPU model.
 pub(crate) fn has_narrow_model(config: &VmConfig) -> bool {
-    (config.cpu_model.as_deref()).is_some_and(|model| MODELS_OF_32_BITS.contains(&model))
+    let of_args = config.args.options().filter(|option| option.name == "cpu");
+    let of_args = of_args
+        .filter_map(|option| option.value.split(',').next())
+        .last();
+    let model = of_args.or(config.cpu_model.as_deref());
+    model.is_some_and(|model| MODELS_OF_32_BITS.contains(&model))
 }
 
-/// The first word of `args` that can change the size, the layout or the address bits of the memory.
-pub(crate) fn memory_argument(config: &VmConfig) -> Option<&'static str> {
-    let args = config.args.as_deref()?;
+/// The first option of `args` that can change the size, the layout or the address bits of the memory.
+fn memory_argument(config: &VmConfig) -> Option<&'static str> {
     let names = ["m", "numa", "readconfig", "cpu", "machine", "M"];
-    options(args, &names).or(args.contains("memory-backend").then_some("memory-backend"))
+    let backend = config
+        .args
+        .has("object", "memory-backend")
+        .then_some("object");
+    config.args.first_of(&names).or(backend)
 }
 
-fn virtio_mem(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
-    refused(config.virtio_mem?.refusal(config)?.to_string())
+fn virtio_mem(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
+    refused(config.virtio_mem?.refusal(config, node.limits)?.to_string())
 }
 
 /// Whether `args` can name the size of `resource`, which must then agree with the options of Proxmox VE.
 pub(super) fn is_sized_by_args(config: &VmConfig, resource: Resource) -> bool {
-    let args = config.args.as_deref().unwrap_or_default();
     let own = match resource {
         Resource::Cpu => "smp",
-        Resource::Memory if args.contains("memory-backend") => return true,
+        Resource::Memory if config.args.has("object", "memory-backend") => return true,
         Resource::Memory => "m",
     };
-    options(args, &[own, "numa", "readconfig"]).is_some()
-}
-
-/// The first of `names` that `args` sets. Text in quotes counts, too, so the check may find too many options.
-fn options<'a>(args: &str, names: &[&'a str]) -> Option<&'a str> {
-    let words: Vec<&str> = args
-        .split(|c: char| c.is_whitespace() || matches!(c, '\'' | '"' | '='))
-        .filter(|word| word.starts_with('-'))
-        .map(|word| word.trim_start_matches('-'))
-        .collect();
-    names.iter().find(|name| words.contains(*name)).copied()
+    config.args.first_of(&[own, "numa", "readconfig"]).is_some()
 }
 
 fn memory_hotplug(config: &VmConfig, node: StartNode) -> Option<Obstacle> {

@@ -7,7 +7,7 @@
 use std::fmt;
 
 use crate::ladder::DimmLimits;
-use crate::start_rules::{has_narrow_model, memory_argument};
+use crate::start_rules::has_narrow_model;
 use crate::{AddressBits, Hotplug, VmConfig};
 use vm_autoscale_model::Mib;
 
@@ -15,9 +15,9 @@ use vm_autoscale_model::Mib;
 pub(crate) const ID: &str = "vmas";
 /// The address bits that are assumed for a node that does not report its own. Desktop CPUs of Intel have no more.
 pub const USUAL_ADDRESS_BITS: u32 = 39;
-/// Each `maxmem` with the address bits that it needs. It leaves room for the PCI range, and for the 255 GiB that QEMU adds for the
+/// Each `maxmem` with the address bits that it needs, the smallest first. It leaves room for the PCI range, and for the 255 GiB that QEMU adds for the
 /// slots of memory hotplug.
-const MAXMEM: [(u32, Mib); 2] = [(40, Mib::gib(512)), (USUAL_ADDRESS_BITS, Mib::gib(128))];
+const MAXMEM: [(u32, Mib); 2] = [(USUAL_ADDRESS_BITS, Mib::gib(128)), (40, Mib::gib(512))];
 /// The most by which the range for devices begins above `memory`: the hole below 4 GiB, and the alignment.
 const HOLE: Mib = Mib::gib(3);
 /// Linux uses only whole memory blocks of the device. They have 128 MiB, and up to 2 GiB from about 64 GiB of boot memory on
@@ -32,6 +32,9 @@ pub struct Device {
     maxmem: Mib,
     /// The most that can be plugged.
     pub size: Mib,
+    /// The queues of each virtio disk. QEMU takes their number from `-smp`, and with CPU hotplug, Proxmox VE passes `-smp 1`
+    /// (QemuServer.pm:3386). A disk's own number has precedence.
+    pub queues: Option<u32>,
 }
 
 /// What the nodes to which a VM can move allow.
@@ -39,15 +42,18 @@ pub struct Device {
 pub struct Support {
     /// The address bits of the narrowest node.
     pub address_bits: u32,
-    /// Whether `memory.method: auto` may add a device. That waits until each agent counts plugged memory.
-    pub is_default: bool,
+    /// Whether each agent counts plugged memory.
+    pub is_counted: bool,
+    /// Whether the caller may change `args`, which Proxmox VE allows only to root.
+    pub may_change_args: bool,
 }
 
 impl Default for Support {
     fn default() -> Self {
         Self {
             address_bits: USUAL_ADDRESS_BITS,
-            is_default: true,
+            is_counted: true,
+            may_change_args: true,
         }
     }
 }
@@ -69,6 +75,8 @@ pub enum Conflict {
     Bound,
     /// This word in `args`.
     Argument(&'static str),
+    /// See [`VmConfig::has_broken_args`].
+    BrokenArgs,
     /// `cpu` has too few address bits, or an unknown number.
     AddressBits,
     /// `memory` reaches into the address range of the device.
@@ -89,36 +97,62 @@ impl fmt::Display for Conflict {
                 "the memory of virtio-mem would not be bound to the VM's NUMA nodes of the host"
             }
             Self::Argument(word) => {
-                return write!(f, "`{word}` in args may not go with virtio-mem");
+                return write!(f, "`{word}` in args does not go with virtio-mem");
             }
-            Self::AddressBits => "the VM's CPU may have too few address bits for virtio-mem",
+            Self::BrokenArgs => "a quote in args does not end, so Proxmox VE ignores that option",
+            Self::AddressBits => {
+                "the CPU of the VM or of a node may have too few address bits for virtio-mem"
+            }
             Self::Memory => "the VM's memory leaves no address range for virtio-mem",
         })
     }
 }
 
-/// The option of `config` that does not go with the device, if there is one. The node matters only for the architecture.
+/// The option of `config` that does not go with the device, if there is one.
 pub fn conflict(config: &VmConfig, node: DimmLimits) -> Option<Conflict> {
-    let args = config.args.as_deref().unwrap_or_default();
+    let args = &config.args;
     let is_linux = config.is_linux() || config.has_unknown_system();
     let options = [
         (!is_linux || !config.is_x86(node), Conflict::System),
         (config.is_emulated, Conflict::Emulation),
-        (config.virtiofs, Conflict::Virtiofs),
+        (
+            config.virtiofs || args.has("device", "vhost-user-fs"),
+            Conflict::Virtiofs,
+        ),
         (config.pinned_because().is_some(), Conflict::Pinned),
         (
             config.hotplug.contains(&Hotplug::Memory),
             Conflict::MemoryHotplug,
         ),
         (!config.bound_to.is_empty(), Conflict::Bound),
-        (args.contains("bus=pci.2"), Conflict::Argument("bus=pci.2")),
+        (config.has_broken_args, Conflict::BrokenArgs),
+        (
+            args.has("device", "bus=pci.2"),
+            Conflict::Argument("bus=pci.2"),
+        ),
+        (
+            args.has("cpu", "phys-bits="),
+            Conflict::Argument("phys-bits"),
+        ),
+        (args.first_of(&["m"]).is_some(), Conflict::Argument("-m")),
+        (
+            args.first_of(&["numa"]).is_some(),
+            Conflict::Argument("-numa"),
+        ),
+        (
+            args.first_of(&["machine", "M"]).is_some(),
+            Conflict::Argument("-machine"),
+        ),
+        (
+            args.first_of(&["readconfig"]).is_some(),
+            Conflict::Argument("-readconfig"),
+        ),
         (config.custom_cpu, Conflict::AddressBits),
     ];
     let first = options
         .into_iter()
         .find_map(|(has, conflict)| has.then_some(conflict));
-    (first.or_else(|| memory_argument(config).map(Conflict::Argument)))
-        .or_else(|| config.virtio_mem?.refusal(config))
+    first.or_else(|| config.virtio_mem?.refusal(config, node))
 }
 
 /// The address bits of a VM with `config` on a node that has `of_node`.
@@ -131,38 +165,59 @@ fn address_bits(config: &VmConfig, of_node: u32) -> u32 {
 }
 
 impl Device {
-    /// The device that lets a VM with `config` grow by `growth`, or as far as its address bits allow. `memory` can then at least double.
+    /// The device that lets a VM with `config` grow by `growth`, or as far as `node_bits` address bits allow. `memory` can then at least
+    /// double. It has the smallest `maxmem` that suffices, so that the VM also starts on a node that is not known yet.
     ///
     /// # Errors
     /// The address bits leave no room.
-    pub fn for_growth(config: &VmConfig, growth: Mib, support: Support) -> Result<Self, Conflict> {
-        let bits = address_bits(config, support.address_bits);
-        let mut sizes = MAXMEM.into_iter();
-        let (_, maxmem) = sizes
-            .find(|(least, _)| bits >= *least)
-            .ok_or(Conflict::AddressBits)?;
+    pub fn for_growth(config: &VmConfig, growth: Mib, node_bits: u32) -> Result<Self, Conflict> {
         let block = if config.memory < LARGE_GUEST {
             BLOCK
         } else {
             LARGE_BLOCK
         };
-        let left = maxmem.saturating_sub(config.memory + config.memory + HOLE);
-        let size = (growth.0.next_multiple_of(block.0)).min(left.0 / LARGE_BLOCK.0 * LARGE_BLOCK.0);
-        (size > 0)
-            .then_some(Self {
+        let wanted = Mib(growth.0.next_multiple_of(block.0));
+        let within = |maxmem: Mib| {
+            let left = maxmem.saturating_sub(config.memory + config.memory + HOLE);
+            Self {
                 maxmem,
-                size: Mib(size),
-            })
-            .ok_or(Conflict::Memory)
+                size: wanted.min(Mib(left.0 / LARGE_BLOCK.0 * LARGE_BLOCK.0)),
+                queues: config.virtio_mem.and_then(|device| device.queues),
+            }
+        };
+        let bits = address_bits(config, node_bits);
+        let possible = MAXMEM.into_iter().filter(|(least, _)| bits >= *least);
+        let devices = possible.map(|(_, maxmem)| within(maxmem));
+        let device = devices.min_by_key(|device| wanted.saturating_sub(device.size));
+        match device {
+            None => Err(Conflict::AddressBits),
+            Some(device) if device.size == Mib::ZERO => Err(Conflict::Memory),
+            Some(device) => Ok(device),
+        }
+    }
+
+    /// The device with a smaller `maxmem` that should replace this one on `node`: one of the same size, or else one with which the VM
+    /// starts there at all.
+    pub fn narrowed(self, config: &VmConfig, node: DimmLimits) -> Option<Self> {
+        let narrow = Self::for_growth(config, self.size, USUAL_ADDRESS_BITS).ok()?;
+        let is_better = narrow.size >= self.size || self.refusal(config, node).is_some();
+        (is_better && narrow.maxmem < self.maxmem && narrow.refusal(config, node).is_none())
+            .then_some(narrow)
+    }
+
+    /// This device with `queues`.
+    #[must_use]
+    pub(crate) fn with_queues(self, queues: Option<u32>) -> Self {
+        Self { queues, ..self }
     }
 
     fn address(self) -> Mib {
         Mib(self.maxmem.saturating_sub(self.size).0 / LARGE_BLOCK.0 * LARGE_BLOCK.0)
     }
 
-    /// The reason why QEMU would not start `config` with this device.
-    pub(crate) fn refusal(self, config: &VmConfig) -> Option<Conflict> {
-        let bits = address_bits(config, u32::MAX);
+    /// The reason why QEMU would not start `config` with this device on `node`.
+    pub(crate) fn refusal(self, config: &VmConfig, node: DimmLimits) -> Option<Conflict> {
+        let bits = address_bits(config, node.address_bits.unwrap_or(u32::MAX));
         if MAXMEM
             .iter()
             .all(|(least, most)| bits < *least || self.maxmem > *most)
@@ -185,6 +240,10 @@ impl Device {
         let device = Self {
             maxmem: Mib::gib(number("-m maxmem=", 'G')?.into()),
             size: Mib(number(&format!("id={ID}-mem,size="), 'M')?.into()),
+            queues: number(
+                "unplugged-inaccessible=off -global virtio-scsi-pci.num_queues=",
+                ' ',
+            ),
         };
         let (before, after) = args.split_once(&device.to_string())?;
         let rest = format!("{before}{}", after.trim_start());
@@ -212,7 +271,10 @@ impl fmt::Display for Device {
             self.maxmem.0 / 1024,
             self.size.0,
             self.address().bytes(),
-        )
+        )?;
+        self.queues.map_or(Ok(()), |queues| {
+            write!(f, " -global virtio-scsi-pci.num_queues={queues} -global virtio-blk-pci.num-queues={queues}")
+        })
     }
 }
 
@@ -227,31 +289,51 @@ mod tests {
     };
 
     fn device(options: &str, growth: u64, address_bits: u32) -> Result<Device, Conflict> {
-        let support = Support {
-            address_bits,
-            is_default: true,
-        };
-        Device::for_growth(&VmConfig::parse(options), Mib(growth), support)
+        Device::for_growth(&VmConfig::parse(options), Mib(growth), address_bits)
     }
 
     #[test]
-    fn maxmem_follows_the_narrowest_node_and_the_cpu_of_the_vm() {
+    fn maxmem_is_the_smallest_that_suffices_and_that_the_cpu_allows() {
         let maxmem = |options, bits| device(options, 4096, bits).map(|it| it.maxmem.0 / 1024);
-        assert_eq!(maxmem("memory: 4096", 46), Ok(512));
-        assert_eq!(maxmem("memory: 4096", 39), Ok(128));
-        assert_eq!(maxmem("memory: 4096\ncpu: host,phys-bits=39", 46), Ok(128));
-        assert_eq!(maxmem("memory: 4096", 36), Err(Conflict::AddressBits));
-        assert_eq!(
-            maxmem("memory: 4096\ncpu: kvm32", 46),
-            Err(Conflict::AddressBits)
-        );
+        assert_eq!(maxmem("memory: 4096", 46), Ok(128));
+        assert_eq!(maxmem("memory: 65536", 46), Ok(512));
         assert_eq!(maxmem("memory: 65536", 39), Err(Conflict::Memory));
+        assert_eq!(
+            maxmem("memory: 65536\ncpu: host,phys-bits=39", 46),
+            Err(Conflict::Memory)
+        );
+        assert_eq!(maxmem("memory: 4096", 36), Err(Conflict::AddressBits));
+        for narrow in ["cpu: kvm32", "args: -cpu kvm32,+sse3"] {
+            assert_eq!(maxmem(narrow, 46), Err(Conflict::AddressBits));
+        }
+    }
+
+    #[test]
+    fn a_wide_device_is_narrowed_unless_it_would_lose_a_range_that_the_node_allows() {
+        let narrowed = |memory: u64, size: u64, bits| {
+            let wide = Device {
+                maxmem: Mib::gib(512),
+                size: Mib::gib(size),
+                queues: None,
+            };
+            let node = DimmLimits {
+                address_bits: Some(bits),
+                ..NODE
+            };
+            let config = VmConfig::parse(&format!("memory: {}", memory * 1024));
+            wide.narrowed(&config, node).map(|it| it.size.0 / 1024)
+        };
+        assert_eq!(narrowed(4, 4, 46), Some(4));
+        assert_eq!(narrowed(48, 48, 46), None);
+        assert_eq!(narrowed(48, 48, 39), Some(28));
+        assert_eq!(narrowed(64, 64, 39), None);
     }
 
     #[test]
     fn the_arguments_of_the_admin_survive_each_change() {
         let [small, large] = [4000, 8192].map(|growth| device("memory: 4096", growth, 46).unwrap());
         assert_eq!(small.size, Mib(4096));
+        let large = large.with_queues(Some(4));
         for own in [None, Some("-fw_cfg 'name=opt/a,string=b  c' -no-hpet")] {
             let first = Device::replaced_in(own, Some(small));
             let second = Device::replaced_in(first.as_deref(), Some(large)).unwrap();
@@ -270,14 +352,17 @@ mod tests {
         let device = device("memory: 4096", 4096, 46).unwrap();
         for (more, expected) in [
             (" -overcommit mem-lock=on", Conflict::Pinned),
-            (" -numa node", Conflict::Argument("numa")),
+            (" -numa node", Conflict::Argument("-numa")),
+            (" -cpu host,phys-bits=36", Conflict::Argument("phys-bits")),
+            (" -fw_cfg 'name=a", Conflict::BrokenArgs),
+            (" -device vhost-user-fs-pci,tag=a", Conflict::Virtiofs),
             ("\nvirtiofs0: share", Conflict::Virtiofs),
             ("\nhostpci0: 01:00.0", Conflict::Pinned),
             ("\nhugepages: 2", Conflict::Pinned),
             ("\nhotplug: memory", Conflict::MemoryHotplug),
             ("\nkvm: 0", Conflict::Emulation),
             ("\nostype: win11", Conflict::System),
-            ("\ncpu: host,phys-bits=39", Conflict::AddressBits),
+            ("\ncpu: host,phys-bits=38", Conflict::AddressBits),
             ("\nmemory: 520000", Conflict::Memory),
         ] {
             let config = VmConfig::parse(&format!("args: {device}{more}"));

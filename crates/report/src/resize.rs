@@ -130,6 +130,7 @@ impl Resize<'_> {
         here.cpus = here.cpus.or(self.node.cpus);
         StartNodes {
             virtio_mem: Default::default(),
+            cpus_elsewhere: Default::default(),
             ceiling: None,
             here,
             others: Vec::new(),

@@ -4,7 +4,7 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 use vm_autoscale_model::Mib;
 use vm_autoscale_pve::VmConfig;
-use vm_autoscale_pve::virtio_mem::{Device, Support};
+use vm_autoscale_pve::virtio_mem::{Device, USUAL_ADDRESS_BITS};
 
 use crate::support::scenario::Curve;
 use crate::support::virtio_mem::{FILE, stock};
@@ -30,7 +30,7 @@ fn device() -> Device {
     Device::for_growth(
         &VmConfig::parse("memory: 4096"),
         Mib::gib(8),
-        Support::default(),
+        USUAL_ADDRESS_BITS,
     )
     .unwrap()
 }
@@ -236,7 +236,7 @@ fn with_device(vm: Vm) -> Node {
 
 #[test]
 #[ignore = "slow: waits for the test of the device to fail for good"]
-fn a_guest_in_which_virtio_mem_has_never_worked_gets_a_ceiling() {
+fn a_guest_in_which_virtio_mem_has_never_worked_keeps_its_options() {
     let guests = [
         (
             stock().guest(|guest| guest.virtio_mem_driver = false),
@@ -253,14 +253,14 @@ fn a_guest_in_which_virtio_mem_has_never_worked_gets_a_ceiling() {
     for (node, daemon, why) in nodes {
         eventually_within(
             std::time::Duration::from_secs(150),
-            "the device is given up",
-            || !has_device(&node),
+            "the journal names the cause",
+            || daemon.log().contains(why),
         );
-        daemon.says("Run `qm reboot 101`.");
+        daemon.says("`memory.method: balloon` works without that.");
         assert_eq!(daemon.log().matches(why).count(), 1, "{}", daemon.log());
         node.qm(["reboot", "101"]).succeeded();
         node.await_boot(101);
-        assert_eq!((node.vm(101).memory_mib, has_device(&node)), (12288, false));
+        assert_eq!((node.vm(101).memory_mib, has_device(&node)), (4096, true));
     }
 }
 
@@ -330,7 +330,7 @@ fn a_ceiling_stays_with_auto_and_each_method_converts_with_one_power_cycle() {
 }
 
 #[test]
-fn the_default_waits_for_older_agents_and_maxmem_follows_the_narrowest_node() {
+fn the_default_waits_for_older_agents() {
     let node = Node::with([stock()]);
     node.write_config(&FILE.replace("prepare: true, ", ""));
     let _daemon = node.daemon();
@@ -344,7 +344,7 @@ fn the_default_waits_for_older_agents_and_maxmem_follows_the_narrowest_node() {
     report("");
     let preview = node.agent(["prepare", "101"]).stdout;
     assert!(
-        preview.contains("memory 12288") && !preview.contains("virtio-mem"),
+        preview.contains("an agent before 0.7.0") && !preview.contains("memory 12288"),
         "{preview}"
     );
 

@@ -13,7 +13,7 @@ fn options(node: &Node) -> Vec<String> {
 
 #[test]
 fn a_stock_vm_grows_and_returns_and_only_its_args_change() {
-    let node = Node::with([stock().set("args", "-no-hpet")]);
+    let node = Node::with([stock().set("args", "-rtc base=utc")]);
     let plain = options(&node);
     let daemon = node.with_virtio_mem();
     node.await_test_of_virtio_mem();
@@ -21,7 +21,7 @@ fn a_stock_vm_grows_and_returns_and_only_its_args_change() {
     let prepared = options(&node);
     let changed = Vec::from_iter(prepared.iter().filter(|line| !plain.contains(line)));
     assert!(
-        matches!(changed[..], [args] if args.contains("virtio-mem-pci") && args.ends_with(" -no-hpet")),
+        matches!(changed[..], [args] if args.contains("virtio-mem-pci") && args.ends_with(" -rtc base=utc")),
         "{changed:?}"
     );
 

@@ -129,6 +129,7 @@ pub async fn from_records(
 fn this_node(layout: &Layout) -> StartNodes {
     StartNodes {
         virtio_mem: Default::default(),
+        cpus_elsewhere: Default::default(),
         ceiling: None,
         here: StartNode {
             cpus: CpuTimes::read(&layout.proc())

@@ -39,7 +39,6 @@ const MEASURABLE: Mib = Mib(512);
 /// What is known about the device of one VM.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Plugging {
-    has_worked: bool,
     /// Whether the guest has left memory offline in an earlier boot, so that the guest agent need not wait for that to show.
     leaves_offline: bool,
     #[serde(skip)]
@@ -57,12 +56,13 @@ struct Boot {
     total: Option<Mib>,
     /// The fault that the readings suggest, and the time since when.
     suspected: Option<(PlugFault, Moment)>,
+    first_visit: Option<Moment>,
     visited: Option<Moment>,
 }
 
 impl Plugging {
     pub(crate) fn is_empty(&self) -> bool {
-        !self.has_worked && !self.leaves_offline
+        !self.leaves_offline
     }
 
     /// Follows the reading of `vm` at `now`.
@@ -108,7 +108,6 @@ impl Plugging {
                 .map(|_| true),
         };
         boot.works = is_online.unwrap_or(boot.works);
-        self.has_worked |= boot.works;
 
         // QEMU plugs nothing during a migration or a save.
         let is_ignored =
@@ -130,11 +129,16 @@ impl Plugging {
 
     /// The reason why the guest does not use plugged memory, if that is certain.
     pub(crate) fn failure(&self, now: Moment) -> Option<FailedPlug> {
+        let fault = self.fault_for(FAILS_AFTER, now)?;
+        // A lock, a pause or a lost quorum keeps the guest agent from bringing memory online.
+        let was_tried = fault == PlugFault::NoDriver
+            || self
+                .boot
+                .first_visit
+                .is_some_and(|at| now.since(at) >= FAILS_AFTER);
         Some(FailedPlug {
-            fault: self.fault_for(FAILS_AFTER, now)?,
-            has_worked: self.has_worked,
-            is_lasting: self.fault_for(LASTS_FROM, now).is_some(),
-            has_booted: self.boot.uptime >= VmView::LONGEST_BOOT,
+            fault,
+            is_lasting: was_tried && self.fault_for(LASTS_FROM, now).is_some(),
         })
     }
 
@@ -161,6 +165,7 @@ impl Plugging {
                 is_offline && now.since(at) >= pause
             });
         if may_grow && is_visit_due && vm.lock.is_none() {
+            self.boot.first_visit.get_or_insert(now);
             self.boot.visited = Some(now);
             return Some(VirtioMemStep::BringOnline);
         }

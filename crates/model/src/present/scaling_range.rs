@@ -40,8 +40,8 @@ impl ScalingRange {
                 format!("{reach}. The running agent prepares the VM as soon as it may change it.")
             }
             Gap::PreparationReverted => format!(
-                "{resource} is no longer prepared for the {max} that you allow, and the agent prepares each range only once. \
-                 Run {prepare}, or remove `prepare: true`."
+                "{resource} is no longer prepared for the {max} that you allow. The agent does not overrule an undo, Revert, or a tool that keeps taking \
+                 its options back. Run {prepare}, or remove `prepare: true`."
             ),
             Gap::PowerCycle { then } => format!("{reach}. Run `qm reboot {vm}`{}.", gain(*then)),
             Gap::OfflineVcpus => {

@@ -193,7 +193,7 @@ fn a_resized_vm_is_prepared_like_one_that_has_always_had_that_size() {
 }
 
 /// The files of a program that is killed after a number of writes.
-struct Killed<'a>(&'a Files, Cell<usize>);
+pub(super) struct Killed<'a>(pub(super) &'a Files, pub(super) Cell<usize>);
 
 impl SharedFiles for Killed<'_> {
     fn read(&self, path: &str) -> Result<Option<String>, FilesError> {
@@ -321,11 +321,21 @@ fn a_repair_of_shares_during_a_pending_undo_ends_also_after_a_kill_and_in_a_stop
         let node = Node::after(ORIGINAL, &[Prepare, PowerCycle, UndoPrepare]);
         node.qm("shares=");
         node.guest()
-            .repair(&Killed(&node.files, writes.into()), runs, false, true)
+            .repair(
+                &Killed(&node.files, writes.into()),
+                runs,
+                places().here,
+                false,
+                true,
+            )
             .ok();
-        node.guest().repair(&node.files, runs, false, true).unwrap();
+        node.guest()
+            .repair(&node.files, runs, places().here, false, true)
+            .unwrap();
         assert_eq!(
-            node.guest().repair(&node.files, runs, false, true).unwrap(),
+            node.guest()
+                .repair(&node.files, runs, places().here, false, true)
+                .unwrap(),
             []
         );
         let config = node.guest().config;

@@ -254,7 +254,10 @@ impl Node {
     /// The sentences of the warning about the next start.
     pub(super) fn findings(&self) -> Vec<String> {
         let guest = self.guest();
-        let (found, _) = guest.preparation(&self.files).unwrap().next_start(false);
+        let (found, _) = guest
+            .preparation(&self.files)
+            .unwrap()
+            .next_start(self.places.here, false);
         found.sentences(vm())
     }
 }

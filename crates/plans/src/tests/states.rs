@@ -184,7 +184,7 @@ fn play_table(method: MemoryMethod) {
                 let next = node.guest().config.next().clone();
                 (next.cores, (!plugs).then_some(next.memory))
             };
-            // Whether the last step of the event has changed an option that can be a ceiling.
+            // Whether the last step of the event has changed an option that can be a ceiling, and whether that is `cores`.
             let [ours_changed, plain_changed] = [&ours, &plain].map(|node| {
                 let mut changed = Vec::new();
                 let snapshot: Step = |it| it.snapshot("s0");
@@ -196,7 +196,7 @@ fn play_table(method: MemoryMethod) {
                 {
                     let before = ceilings(node);
                     step(node);
-                    changed.push(before != ceilings(node));
+                    changed.push((before != ceilings(node), before.0 != ceilings(node).0));
                     if has_agent(node) {
                         node.settle();
                     }
@@ -204,14 +204,19 @@ fn play_table(method: MemoryMethod) {
                 changed[changed.len() - 2]
             });
             // An edit to the very values of a ceiling leaves no trace, and a copy has no line from the moment of an undo.
-            let is_unseen = event.ends_with("and doubling") && plain_changed && !ours_changed;
+            let doubles = event.ends_with("and doubling");
+            let is_unseen = doubles && plain_changed.0 && !ours_changed.0;
             if is_unseen && plugs {
                 assert_eq!(memory_options(&ours), memory_options(&plain), "{state}");
             }
             if is_unseen || *state == "undo pending" && event.starts_with("a clone") {
                 continue;
             }
-            let ((cores, memory), wanted) = (size(&ours), size(&plain));
+            let ((cores, memory), mut wanted) = (size(&ours), size(&plain));
+            // After a rollback, the agent restores the ceiling of the cores, but not that of the memory.
+            if doubles && plain_changed.1 && !ours_changed.1 {
+                wanted.0 = 2;
+            }
             // Only the notes of a reduced copy name its size, and they raise nothing.
             let is_unconfirmed = state.starts_with("reduced") && event.starts_with("a clone");
             // A VM without a balloon gets one, which reports its need.
@@ -228,7 +233,7 @@ fn play_table(method: MemoryMethod) {
             undo(&ours);
             ours.power_cycle();
             let is_restored = size(&ours) == wanted
-                && ours.guest().config.args.is_none()
+                && ours.guest().lines.active("args").is_none()
                 && ours.guest().configured.shares.is_none();
             let is_in_notes = text.contains("<!-- vm-autoscale prepared")
                 || VmConfig::parse(&text).next().virtio_mem.is_some();
@@ -526,8 +531,14 @@ fn a_vm_without_a_record_or_the_line_is_plain_and_gets_only_a_warning() {
         runs: true,
         doubts_dimms: false,
     };
-    let found =
-        vm_autoscale_cluster::Aftermath::read(&node.files, &super::node(), vm(), state).unwrap();
+    let found = vm_autoscale_cluster::Aftermath::read(
+        &node.files,
+        &super::node(),
+        places().here,
+        vm(),
+        state,
+    )
+    .unwrap();
     assert!(found.next_start.sentences(vm())[0].contains("`prepare` gave to VM 9000"));
 }
 

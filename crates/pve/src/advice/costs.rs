@@ -8,17 +8,20 @@ pub(super) fn of(before: &VmConfig, after: &VmConfig) -> Vec<String> {
     let plugs = |config: &VmConfig| config.hotplug.contains(&Hotplug::Cpu);
     let has_ceiling = after.memory > before.memory && !after.hotplug.contains(&Hotplug::Memory);
     let adds_device = after.virtio_mem.is_some() && before.virtio_mem.is_none();
+    let keeps_queues = after
+        .virtio_mem
+        .is_some_and(|device| device.queues.is_some());
     let costs = [
         // Proxmox VE then passes `-smp 1` (QemuServer.pm:3386), from which QEMU takes the number of queues.
         (
-            plugs(after) && !plugs(before) && after.plugged_vcpus() > 1,
+            plugs(after) && !plugs(before) && after.plugged_vcpus() > 1 && !keeps_queues,
             "with CPU hotplug, each virtio disk has one queue instead of one per vCPU, which can slow down heavy disk I/O; \
              with virtio-scsi-single, set the disk option `queues` to get more",
         ),
         // QemuServer.pm:3383.
         (
             after.max_vcpus() > before.max_vcpus(),
-            "the VM cannot start on, or migrate to, a node with fewer CPUs than its new total of cores",
+            "the VM cannot migrate to a new node with fewer CPUs than its new total of cores",
         ),
         (
             has_ceiling,

@@ -44,7 +44,7 @@ fn of_vm(config: &VmConfig) -> Vec<(&'static str, String)> {
     };
     // The value of `args` can hold secrets, so it is ignored and not printed.
     let has_args = config.deflate_on_oom == Some(true) || config.virtio_mem.is_some();
-    let args = |attribute| if has_args { attribute } else { "" };
+    let args = if has_args { ", kvm_arguments" } else { "" };
     // With virtio-mem, Terraform can go on setting the memory, but the agent deletes the minimum of auto-ballooning.
     let sizes = |memory: &str, balloon: &str| {
         if config.virtio_mem.is_none() {
@@ -65,17 +65,17 @@ fn of_vm(config: &VmConfig) -> Vec<(&'static str, String)> {
          cpu {{\n  cores      = {cores}\n  hotplugged = {vcpus}\n  numa       = {numa}\n}}\n\
          memory {{\n  dedicated = {memory}\n  floating  = {balloon}\n}}\n"
     ) + &ignoring(&format!(
-        "cpu[0].hotplugged, cpu[0].limit{}{ignored}{}",
+        "cpu[0].hotplugged, cpu[0].limit{}{ignored}{args}",
         sizes(",\n    memory[0].dedicated", ", memory[0].floating"),
-        args(", kvm_arguments")
     ));
+    // Telmate's provider would send an ignored `args` with each update (proxmox-api-go: config__qemu.go: mapToAPI), which Proxmox VE
+    // refuses from an API token even if it is unchanged (API2/Qemu.pm: check_vm_modify_config_perm). It never clears the option.
     let telmate = format!(
         "hotplug = \"{hotplug}\"\nmemory  = {memory}\nballoon = {balloon}\n\
          cpu {{\n  cores  = {cores}\n  vcores = {vcpus}\n  numa   = {numa}\n}}\n"
     ) + &ignoring(&format!(
-        "cpu[0].vcores, cpu[0].limit{}{}",
-        sizes(", memory", ", balloon"),
-        args(", args")
+        "cpu[0].vcores, cpu[0].limit{}",
+        sizes(", memory", ", balloon")
     ));
     vec![
         ("proxmox_virtual_environment_vm", bpg),

@@ -37,6 +37,7 @@ fn places(cpus: u32, others: &[(&str, Option<u32>)]) -> StartNodes {
         .map(|(name, cpus)| ((*name).to_owned(), node(*cpus)));
     StartNodes {
         virtio_mem: Default::default(),
+        cpus_elsewhere: Default::default(),
         ceiling: None,
         here: node(Some(cpus)),
         others: others.collect(),

@@ -1,12 +1,10 @@
 //! Capacity to grow through a virtio-mem device, which leaves `memory` as it is.
 
-use super::{Adviser, Methods, StartNodes, ceiling};
+use super::doubt::Doubt;
+use super::{Adviser, Methods, StartNodes, ceiling, dimm_step};
 use crate::virtio_mem::{Conflict, Device, conflict};
-use crate::{TargetSize, VmConfig};
+use crate::{Hotplug, TargetSize, VmConfig};
 use vm_autoscale_model::{Mib, Resource};
-
-/// A smaller VM gets the device only on request. Its kernel leaves so little free that it would never give its growth back.
-const LEAST_MEMORY: Mib = Mib(512);
 
 /// What the settings say about virtio-mem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,7 +13,7 @@ pub enum VirtioMemUse {
     Ignored,
     /// Another method is chosen, so the device goes.
     Excluded,
-    /// A VM that can have the device gets it, unless it has a ceiling.
+    /// A VM that is known to take the device gets it, unless it has a ceiling or memory hotplug. Any other VM keeps its options.
     Preferred,
     /// The VM grows only through the device.
     Required,
@@ -60,23 +58,19 @@ fn device_for(config: &VmConfig, places: &StartNodes, growth: Mib) -> Result<Dev
     if !config.is_linux() && config.virtio_mem.is_none() {
         return Err(Conflict::System);
     }
-    Device::for_growth(config, growth, places.virtio_mem)
+    Device::for_growth(config, growth, places.virtio_mem.address_bits)
 }
 
 impl Methods {
-    /// Whether a VM that starts with `config` grows through virtio-mem, and not below a ceiling.
-    pub fn choose_virtio_mem(self, config: &VmConfig, places: &StartNodes) -> bool {
+    /// Whether a VM that starts with `config` grows through virtio-mem if at all, and not below a ceiling or by DIMMs.
+    pub fn choose_virtio_mem(self, config: &VmConfig) -> bool {
         match self.virtio_mem {
             VirtioMemUse::Ignored | VirtioMemUse::Excluded => false,
             VirtioMemUse::Required => true,
-            VirtioMemUse::Preferred if config.virtio_mem.is_some() => {
-                conflict(config, places.here.limits).is_none()
-            }
             VirtioMemUse::Preferred => {
-                config.configured_options().most_memory() == config.memory
-                    && config.memory >= LEAST_MEMORY
-                    && places.virtio_mem.is_default
-                    && device_for(config, places, Mib(1)).is_ok()
+                let has_ceiling = config.configured_options().most_memory() < config.memory;
+                !config.hotplug.contains(&Hotplug::Memory)
+                    && (config.virtio_mem.is_some() || !has_ceiling)
             }
         }
     }
@@ -86,16 +80,23 @@ impl Methods {
         let device = config
             .virtio_mem
             .filter(|_| conflict(config, places.here.limits).is_none());
-        (self.choose_virtio_mem(config, places))
+        (self.choose_virtio_mem(config))
             .then(|| config.memory + device.map_or(Mib::ZERO, |it| it.size))
     }
 }
 
 impl Adviser<'_> {
-    /// Advises a device that reaches the wish. It replaces the ceiling that the VM has instead of the `plain` options.
-    pub(super) fn advise_virtio_mem(&mut self, wish: TargetSize, plain: Option<PlainMemory>) {
-        let (places, advice) = (self.places, &mut self.advice);
-        let plain = plain.filter(|(memory, ..)| *memory < self.config.memory);
+    /// Advises a device that reaches the wish. It replaces the ceiling that the VM has instead of its plain options.
+    pub(super) fn advise_virtio_mem(&mut self, wish: TargetSize, methods: Methods) {
+        let places = self.places;
+        let is_automatic = methods.virtio_mem == VirtioMemUse::Preferred;
+        if is_automatic && let Some(why) = self.obstacle_for_auto(wish) {
+            return self.advice.refuse(Resource::Memory, "more memory", why);
+        }
+        let advice = &mut self.advice;
+        let plain = methods
+            .plain_memory
+            .filter(|(memory, ..)| *memory < self.config.memory);
         let mut config = without_ceiling(&self.config, plain);
         let (most, cap) = ceiling::within_nodes(places, wish.memory);
         let growth = most.saturating_sub(config.memory);
@@ -121,6 +122,56 @@ impl Adviser<'_> {
                 .filter(|_| reached >= most)
                 .unwrap_or_else(|| Conflict::AddressBits.to_string());
             advice.refuse(Resource::Memory, &format!("memory above {reached}"), why);
+        }
+    }
+
+    /// The reason why `auto` gives the VM no device for the wish, with a method that would work.
+    fn obstacle_for_auto(&self, wish: TargetSize) -> Option<String> {
+        let (config, support) = (&self.config, self.places.virtio_mem);
+        if wish.memory <= config.memory + config.configured_options().virtio_mem {
+            return None;
+        }
+        let by_ceiling = ceiling::ceiling_step(config, self.places, wish);
+        let by_dimms = dimm_step(config, self.places, wish);
+        let other_method = if self.would_take(Resource::Memory, by_ceiling) {
+            "; `memory.method: balloon` lets it grow without virtio-mem"
+        } else if self.would_take(Resource::Memory, by_dimms) {
+            "; if the guest brings DIMMs online, `memory.method: dimm` lets it grow by memory hotplug"
+        } else {
+            ""
+        };
+        if let Err(conflict) = device_for(config, self.places, Mib(1)) {
+            return Some(format!("{conflict}{other_method}"));
+        }
+        if !support.may_change_args {
+            return Some(format!(
+                "only root@pam may add the virtio-mem device to args{other_method}"
+            ));
+        }
+        let doubt = Doubt::about(config, support).filter(|_| config.virtio_mem.is_none())?;
+        Some(if other_method.is_empty() {
+            format!("{doubt}; `memory.method: virtio-mem` adds the device anyway")
+        } else {
+            format!("{doubt}{other_method}")
+        })
+    }
+
+    /// Gives the disks of a VM with our device the queues that CPU hotplug would cost them. Without the device, `args` stays the admin's.
+    pub(super) fn keep_disk_queues(&mut self) {
+        let config = &self.config;
+        let is_changed =
+            self.advice.virtio_mem.is_some() || self.advice.resources.contains(&Resource::Cpu);
+        let Some(device) = config
+            .virtio_mem
+            .filter(|_| is_changed && self.places.virtio_mem.may_change_args)
+        else {
+            return;
+        };
+        let vcpus = config.plugged_vcpus();
+        let queues = (config.hotplug.contains(&Hotplug::Cpu) && vcpus > 1).then_some(vcpus);
+        if device.queues != queues {
+            self.config.virtio_mem = Some(device.with_queues(queues));
+            self.advice.virtio_mem = self.config.virtio_mem.map(DeviceChange::Set);
         }
     }
 

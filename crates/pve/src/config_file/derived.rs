@@ -217,20 +217,15 @@ impl VmConfig {
     /// Notes whether raw QEMU arguments pass a device through, add a vhost device, keep the VM's memory allocated, or
     /// let the balloon deflate.
     pub(super) fn take_args(&mut self) {
-        let args = self.args.as_deref().unwrap_or_default();
-        let args = args.split_whitespace();
-        let args: Vec<&str> = args.map(|word| word.trim_matches(['\'', '"'])).collect();
+        let args = self.args.words();
         let passed_through = args.iter().any(|word| launch::is_passthrough(word));
-        let keeps_memory = args.iter().enumerate().any(|(place, word)| {
-            let value = args.get(place + 1).copied().unwrap_or_default();
-            let option = word.strip_prefix('-');
-            option.is_some_and(|name| launch::keeps_memory(name.trim_start_matches('-'), value))
-        });
+        let mut options = self.args.options();
+        let keeps_memory = options.any(|option| launch::keeps_memory(option.name, option.value));
         let is_vhost = |part: &str| part == "vhost=on" || part.starts_with("vhost-");
         self.vhost |= args.iter().flat_map(|word| word.split(',')).any(is_vhost);
         self.passthrough |= passed_through;
         self.keeps_memory = keeps_memory;
-        self.deflate_on_oom = launch::deflate_on_oom(&args);
+        self.deflate_on_oom = launch::deflate_on_oom(args);
     }
 
     /// The configuration with which the guest starts next time.

@@ -46,6 +46,12 @@ impl ConfigLines {
         value_in(&self.pending, option).or(value_in(&self.active, option).filter(|_| !is_deleted))
     }
 
+    /// Whether `option` has more than one active line.
+    pub fn has_several(&self, option: &str) -> bool {
+        let pairs = self.active.iter().filter_map(|line| key_value(line));
+        pairs.filter(|(key, _)| *key == option).count() > 1
+    }
+
     /// The lines of the notes, as they are encoded in the file.
     pub fn notes(&self) -> impl Iterator<Item = &str> {
         let is_notes = |line: &&str| line.starts_with('#') || line.starts_with("description:");

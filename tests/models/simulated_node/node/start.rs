@@ -115,6 +115,14 @@ impl Machine {
             machine.lay_out_dimms(config)?;
         }
         machine.virtio_mem = VirtioMem::start(config, machine.boot_memory)?;
+        // QEMU: hw/virtio/virtio-balloon.c: virtio_balloon_device_realize.
+        let has_own_balloon = config
+            .get("args")
+            .is_some_and(|args| args.contains("-device virtio-balloon"));
+        ensure!(
+            !has_own_balloon || number(config, "balloon") == Some(0),
+            "Only one balloon device is supported"
+        );
         machine.add_balloon(config);
         Ok(machine)
     }

@@ -139,6 +139,10 @@ impl Node {
             }
         }
         node.write_members()?;
+        // The node has been up for a while, so pvestatd has reported.
+        if !node.scenario.node.shares_etc_pve {
+            node.write_rrd()?;
+        }
         Ok(node)
     }
 

@@ -211,8 +211,7 @@ fn scale_all_kinds(way: Way) {
     for (id, _, max) in guests {
         let expected = match id {
             WINDOWS => {
-                "memory can reach 4 of the 8 GiB that you allow: Windows touches all memory at boot"
-                    .to_owned()
+                "memory can reach 4 of the 8 GiB that you allow: only Linux on x86_64".to_owned()
             }
             _ => format!("memory can reach the {} GiB that you allow", max / 1024),
         };

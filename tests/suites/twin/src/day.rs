@@ -102,7 +102,7 @@ pub struct Guest {
     pub has_ha: bool,
     #[serde(default)]
     pub quirk: Option<Quirk>,
-    /// How a Linux VM treats virtio-mem. Without this it has `kvm: 0`, so that a preparation gives it a ceiling.
+    /// How a Linux VM treats virtio-mem. Without this it has `kvm: 0`, and can grow only below a ceiling.
     #[serde(default)]
     pub plugs: Option<Plugs>,
     #[serde(default)]

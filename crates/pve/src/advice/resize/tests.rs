@@ -19,6 +19,7 @@ fn places() -> StartNodes {
     };
     StartNodes {
         virtio_mem: Default::default(),
+        cpus_elsewhere: Default::default(),
         ceiling: None,
         here: node(32),
         others: vec![("pve2".to_owned(), node(12))],

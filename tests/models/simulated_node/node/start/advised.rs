@@ -119,6 +119,7 @@ fn followed(text: &str) -> Option<(Config, usize)> {
     };
     let places = StartNodes {
         virtio_mem: Default::default(),
+        cpus_elsewhere: Default::default(),
         ceiling: None,
         here: node,
         others: Vec::new(),

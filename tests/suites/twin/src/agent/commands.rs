@@ -33,6 +33,11 @@ pub(super) fn manage(world: &mut World<'_>, id: u32) -> Result<(), String> {
     })
 }
 
+const HARDWARE: StartNode = StartNode {
+    cpus: Some(CPUS),
+    limits: DIMM_LIMITS,
+};
+
 /// Whether the daemon's check after an edit finds that `balloon` keeps `vm` below its new `memory`.
 pub(super) fn warns_of_edited_ceiling(world: &World<'_>, vm: &Vm<'_>) -> bool {
     let state = GuestState {
@@ -40,7 +45,7 @@ pub(super) fn warns_of_edited_ceiling(world: &World<'_>, vm: &Vm<'_>) -> bool {
         runs: vm.runs(),
         doubts_dimms: false,
     };
-    let found = Aftermath::read(&world.files, &node(), vm_id(vm.guest.id), state);
+    let found = Aftermath::read(&world.files, &node(), HARDWARE, vm_id(vm.guest.id), state);
     let conflicts = found.unwrap_or_default().next_start.conflicts;
     conflicts.iter().any(|conflict| {
         matches!(conflict, Conflict::HeldBack { option, .. } if *option == SizeOption::Balloon)
@@ -96,11 +101,9 @@ impl CommandRun<'_, '_> {
                 datacenter: Ok(Datacenter::default()),
                 places: Ok(StartNodes {
                     virtio_mem: Default::default(),
+                    cpus_elsewhere: Default::default(),
                     ceiling: None,
-                    here: StartNode {
-                        cpus: Some(CPUS),
-                        limits: DIMM_LIMITS,
-                    },
+                    here: HARDWARE,
                     others: Vec::new(),
                     memory: Some(Mib(world.day.memory as u64)),
                 }),

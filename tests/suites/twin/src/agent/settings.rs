@@ -7,7 +7,7 @@ use vm_autoscale_model::{
     CpuMethod, MemoryMethod, Mode, Percentage, PolicyKind, Settings, Shrink, VmEntry, VmSettings,
 };
 
-use crate::day::{Day, Listing};
+use crate::day::{Day, Listing, System};
 use crate::world::vm_id;
 
 /// The VM that the README's files let grow.
@@ -15,10 +15,31 @@ const EXAMPLE: u32 = 117;
 
 pub(super) fn of(day: &Day) -> Settings {
     if day.is_ordinary() {
-        from_readme(day)
-    } else {
-        with_profiles()
+        return from_readme(day);
     }
+    let mut settings = with_profiles();
+    // The admin has asked for a ceiling in each Linux VM that cannot have virtio-mem.
+    let mut with_ceiling = settings.profiles.clone();
+    for profile in with_ceiling.values_mut() {
+        if profile.memory.method == MemoryMethod::Auto {
+            profile.memory.method = MemoryMethod::Balloon;
+        }
+    }
+    let by_profile = with_ceiling
+        .into_iter()
+        .map(|(name, own)| (name, Ok(Box::new(own))));
+    let entry = VmEntry {
+        profile: None,
+        by_profile: by_profile.collect(),
+    };
+    let vms = day
+        .guests
+        .iter()
+        .filter(|guest| guest.system == System::Linux && guest.plugs.is_none());
+    settings
+        .vms
+        .extend(vms.map(|guest| (vm_id(guest.id), entry.clone())));
+    settings
 }
 
 /// The README's files have no section `notify`.
