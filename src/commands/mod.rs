@@ -9,6 +9,7 @@ mod activity;
 mod admin_limits;
 mod apply;
 mod configure;
+mod corrections;
 mod lock;
 mod make_room;
 mod manage;

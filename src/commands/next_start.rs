@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Context, Daemon, queue};
+use super::{Context, Daemon, corrections, queue};
 use vm_autoscale_cluster::{Aftermath, GuestState, Mounted};
 use vm_autoscale_host::pools;
 use vm_autoscale_model::{GuestAgentUse, Mib, Problem, Reason, Selection, VmId};
@@ -97,8 +97,12 @@ pub(super) fn check_changed(daemon: &mut dyn Daemon) {
     let vms = due.clone();
     let work = pools::NEXT_START.run(move || {
         let hardware = StartNode::read(&layout);
-        let files = Mounted::new(layout).for_one_pass();
-        let check = |(vm, state)| Aftermath::read(&files, &node, hardware, vm, state).ok();
+        let files = Mounted::new(layout.clone()).for_one_pass();
+        let check = |(vm, state)| {
+            let found = Aftermath::read(&files, &node, hardware, vm, state).ok()?;
+            let needs_correction = corrections::is_needed(&found, &layout);
+            Some((found, needs_correction))
+        };
         Vec::from_iter(vms.into_iter().map(check))
     });
     daemon.queue().next_starts.is_running = true;
@@ -106,7 +110,16 @@ pub(super) fn check_changed(daemon: &mut dyn Daemon) {
         daemon.queue().next_starts.is_running = false;
         let mut found = found.unwrap_or_default().into_iter();
         for (vm, state) in due {
-            follow_up(daemon, vm, state, found.next().flatten());
+            let (found, needs_correction) = found.next().flatten().unzip();
+            // The loop of the ranges corrects a managed VM, unless it is locked.
+            let is_in_loop = state.is_managed
+                && found
+                    .as_ref()
+                    .is_none_or(|found| !found.is_hibernated_with_pending);
+            follow_up(daemon, vm, state, found);
+            if needs_correction == Some(true) && !is_in_loop {
+                corrections::start(daemon, vm);
+            }
         }
     });
 }
@@ -164,7 +177,11 @@ fn find_due(daemon: &dyn Daemon, checked: &mut BTreeMap<VmId, Checked>) -> Vec<(
                 && last.has_untried_dimms == has_untried_dimms
                 && last.again.is_none_or(|again| now < again)
         });
-        if !is_checked && due.len() < AT_A_TIME && config.lock.is_none() && is_free(daemon, vm) {
+        if !is_checked
+            && due.len() < AT_A_TIME
+            && (config.lock.is_none() || config.is_hibernated())
+            && is_free(daemon, vm)
+        {
             due.push((vm, state));
             let again = None;
             checked.insert(

@@ -3,12 +3,10 @@
 use super::run::{problem, run_command};
 use super::{Context, Daemon, offline, queue, records};
 use vm_autoscale_api::{ApiProblem, CommandResult, Prepared, ProblemCode, Request};
-use vm_autoscale_host::pools;
 use vm_autoscale_model::present::VIRTIO_MEM_COSTS;
 use vm_autoscale_model::present::detail::NOTHING_TO_SET;
 use vm_autoscale_model::{Actor, Command, Correction, DeflateOnOom, VirtioMemChange, VmId};
 use vm_autoscale_plans::{Prepare, PrepareOrder, Refusal, UndoPrepare};
-use vm_autoscale_pve::packages::hibernation_warning;
 
 pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: PrepareOrder, is_undo: bool) {
     let (vm, is_root) = (order.vm, order.is_root);
@@ -124,12 +122,6 @@ async fn run(context: &Context, vm: VmId, command: &mut Prepare) -> Result<(), R
         Some(line) if needs_attention => tracing::warn!(VMID = vm.get(), "VM {vm}: {line}"),
         Some(line) => tracing::info!(VMID = vm.get(), "VM {vm}: {line}"),
         None => {}
-    }
-    if command.prepared.done && !command.prepared.pending.is_empty() {
-        let layout = context.layout.clone();
-        if let Ok(Some(warning)) = pools::PLANS.run(move || hibernation_warning(&layout)).await {
-            tracing::warn!(VMID = vm.get(), "VM {vm}: {warning}");
-        }
     }
     Ok(())
 }

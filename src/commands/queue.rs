@@ -12,10 +12,12 @@ use super::next_start::{self, NextStarts};
 use super::ranges::{self, Ranges};
 use super::repair::Repairs;
 use super::selections::{self, Selections};
-use super::{Daemon, records, release};
+use super::{Daemon, corrections, records, release};
 use vm_autoscale_api::{ApiProblem, CommandResult, ProblemCode, Request};
+use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::present::detail;
 use vm_autoscale_model::{Change, Command, Snapshot, VmId};
+use vm_autoscale_pve::LockWatch;
 
 /// The longest time for which an answer waits for a decision. A tick notices a newly registered tag within 10 s.
 const HELD_AT_MOST: Duration = Duration::from_secs(12);
@@ -40,6 +42,10 @@ struct HeldAnswer {
 pub(crate) struct Queue {
     /// `None` before the socket is open and after it was closed.
     requests: Option<mpsc::Receiver<Request>>,
+    /// `None` if the locks cannot be watched, or in a dry run.
+    locks: Option<LockWatch>,
+    /// Whether this is no dry run.
+    writes: bool,
     /// Whether the daemon is stopping.
     pub(super) is_closed: bool,
     /// Whether a command or a reload has outdated the last decision.
@@ -66,6 +72,8 @@ impl Default for Queue {
     fn default() -> Self {
         Self {
             requests: None,
+            locks: None,
+            writes: false,
             is_closed: false,
             needs_decision: false,
             waiting: Vec::new(),
@@ -89,15 +97,34 @@ impl Queue {
         self.requests = Some(requests);
     }
 
-    /// Waits for the end of a task, or for a new command.
+    /// Lets the agent correct VMs from now on, and watches their locks.
+    pub(crate) fn begin_corrections(&mut self, layout: &Layout) {
+        self.writes = true;
+        match LockWatch::new(layout) {
+            Ok(locks) => self.locks = Some(locks),
+            Err(why) => tracing::warn!(
+                "cannot watch {}: {why}; a prepared VM that is started right after an edit may not start; raise \
+                 fs.inotify.max_user_instances if that is the cause, and restart the agent",
+                layout.vm_locks().display()
+            ),
+        }
+    }
+
+    pub(super) fn may_write(&self) -> bool {
+        self.writes && !self.is_closed
+    }
+
+    /// Waits for the end of a task, for a new command, or for the release of a VM's lock.
     pub(crate) async fn next_step(&mut self) -> Continuation {
         let request = async { self.requests.as_mut()?.recv().await };
+        let released = async { self.locks.as_ref()?.released().await.ok() };
         tokio::select! {
             biased;
             Some(step) = self.steps.1.recv() => {
                 self.running_tasks -= 1;
                 step
             }
+            Some(vms) = released => Box::new(|daemon: &mut dyn Daemon| corrections::check(daemon, vms)),
             Some(request) = request => Box::new(|daemon: &mut dyn Daemon| super::start(daemon, request)),
         }
     }

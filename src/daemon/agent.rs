@@ -153,6 +153,7 @@ impl Agent {
         records.record_start(managed.count(), &self.config);
         if process.writes() {
             records.start_samples(&process.layout);
+            self.commands.begin_corrections(&process.layout);
             self.services
                 .open(process, &self.config, records, &mut self.commands);
         }

@@ -1,7 +1,7 @@
 //! What the changes of this program have left open in a guest, whether it is managed or not, and whether it runs or not.
 
-use vm_autoscale_model::{ConfiguredOptions, NodeName, VmId};
-use vm_autoscale_preparation::{Conflict, NextStart, Preparation, place_of_line};
+use vm_autoscale_model::{ConfiguredOptions, NodeName, Resource, VmId};
+use vm_autoscale_preparation::{Conflict, NextStart, Preparation, Repair, place_of_line};
 use vm_autoscale_pve::{StartNode, VmConfig};
 
 use super::authorization::{Denied, read_config_text};
@@ -19,6 +19,11 @@ pub struct Aftermath {
     pub is_prepared: bool,
     /// Whether a value of `prepare`, `rightsize` or an undo waits for a power cycle.
     pub waits: bool,
+    /// Whether the agent has to repair it or follow an edit of its `cores`, even if it is not managed. A VM with a memory ceiling has
+    /// that only while it is managed.
+    pub needs_correction: bool,
+    /// Whether it is hibernated with pending values of this program.
+    pub is_hibernated_with_pending: bool,
     /// The command that gives a copy of a reduced guest the size in its notes, if no record confirms that size.
     pub restore_command: Option<String>,
 }
@@ -76,6 +81,16 @@ impl Aftermath {
             let like = similar_vm(files, &guest.config, &preparation);
             (found.next_start.conflicts).extend(like.map(Conflict::LooksPrepared));
             found.waits = preparation.waits_for_power_cycle();
+            let repairs = &found.next_start.repairs;
+            let is_faulty = repairs.iter().any(|repair| repair.is_news())
+                || preparation
+                    .size_edit(Resource::Cpu)
+                    .is_some_and(|edit| edit.is_held_back);
+            let may_change = state.is_managed || !preparation.has_had_memory_ceiling();
+            let is_due = is_faulty && may_change || repairs.contains(&Repair::Withheld);
+            found.needs_correction = is_due && guest.config.lock.is_none();
+            found.is_hibernated_with_pending =
+                guest.config.is_hibernated() && preparation.withhold().is_some();
         }
         Ok(found)
     }

@@ -9,7 +9,8 @@ use crate::preparation_records::{read_record, write_record};
 use vm_autoscale_host::clock;
 use vm_autoscale_model::report::Rightsized;
 use vm_autoscale_model::{
-    ConfiguredOptions, Moment, NodeName, OutcomeCause, SizeOption, UserLimits, VmId, VmSettings,
+    ConfiguredOptions, Moment, NodeName, OutcomeCause, SizeOption, UserLimits, UserSettings, VmId,
+    VmSettings,
 };
 use vm_autoscale_preparation::{Applied, Change, GuestFile, Preparation, Record, Repair};
 use vm_autoscale_pve::StartNode;
@@ -364,11 +365,51 @@ impl OwnedConfig {
         doubts_dimms: bool,
         in_notes: bool,
     ) -> Result<Vec<Repair>, Denied> {
-        let (found, change) = self.preparation(files)?.next_start(node, doubts_dimms);
-        if !found.repairs.is_empty() {
+        let preparation = self.preparation(files)?;
+        let (found, change) = preparation.next_start(node, doubts_dimms);
+        if let Some((record, lines)) = preparation.with_withheld() {
+            self.replace(files, &lines.text())?;
+            write_record(files, self.vm, &record)?;
+        } else if !found.repairs.is_empty() {
             self.write(files, &change, runs, in_notes)?;
         }
         Ok(found.repairs)
+    }
+
+    /// Takes our pending values out of a hibernated VM, until a repair after its resume. The caller has held the VM's lock since
+    /// [`Self::read`].
+    ///
+    /// # Errors
+    /// The files cannot be read or written.
+    pub fn withhold(&self, files: &impl SharedFiles) -> Result<(), Denied> {
+        if self.config.is_hibernated()
+            && let Some((record, lines)) = self.preparation(files)?.withhold()
+        {
+            write_record(files, self.vm, &record)?;
+            self.replace_despite_lock(files, &lines.text())?;
+        }
+        Ok(())
+    }
+
+    /// Gives a new clone the percentages of its template, and keeps it prepared for them. Limits of its own have precedence.
+    ///
+    /// # Errors
+    /// The files cannot be read or written.
+    pub fn inherit_limits(&self, files: &impl SharedFiles) -> Result<(), Denied> {
+        let preparation = self.preparation(files)?;
+        // The template can have been deleted.
+        let template = preparation
+            .template()
+            .and_then(|vm| read_record(files, vm).ok());
+        let Some(mut inherited) = template.and_then(|record| preparation.inherited(&record)) else {
+            return Ok(());
+        };
+        let inherit = |settings: &mut UserSettings| {
+            inherited.update(settings.limits.admin);
+            (settings.limits.admin, settings.limits.prepare) = (inherited, true);
+            Ok(())
+        };
+        crate::change_user_settings(files, &self.node, self.vm, inherit).map(drop)
     }
 
     /// Removes the line in the notes and the shared data of a released VM, if pending values of this program replace all that they
@@ -387,6 +428,11 @@ impl OwnedConfig {
     }
 
     fn replace(&self, files: &impl SharedFiles, text: &str) -> Result<(), Denied> {
+        unlocked_config_with_text(files, &self.node, self.vm)?;
+        self.replace_despite_lock(files, text)
+    }
+
+    fn replace_despite_lock(&self, files: &impl SharedFiles, text: &str) -> Result<(), Denied> {
         let path = config_path(&self.node, self.vm);
         if !is_verbatim(&self.text) {
             let why = format!(
@@ -395,7 +441,7 @@ impl OwnedConfig {
             return Err(FilesError::Failed(why).into());
         }
         // An editor, and the HA manager that moves the file, do not take the lock.
-        if unlocked_config_with_text(files, &self.node, self.vm)?.1 != self.text {
+        if read_config_text(files, &self.node, self.vm)? != self.text {
             return Err(Denied::State(OutcomeCause::ConfigChanged));
         }
         Ok(files.replace(&path, text)?)

@@ -137,10 +137,15 @@ impl Layout {
 
     /// The file that Proxmox VE locks while it changes the guest (QemuConfig.pm and LXC/Config.pm: config_file_lock).
     pub fn config_lock(&self, kind: GuestKind, vm: VmId) -> PathBuf {
-        self.below_root(&match kind {
-            GuestKind::Qemu => format!("var/lock/qemu-server/lock-{vm}.conf"),
-            GuestKind::Lxc => format!("run/lock/lxc/pve-config-{vm}.lock"),
-        })
+        match kind {
+            GuestKind::Qemu => self.vm_locks().join(format!("lock-{vm}.conf")),
+            GuestKind::Lxc => self.below_root(&format!("run/lock/lxc/pve-config-{vm}.lock")),
+        }
+    }
+
+    /// The directory of those files for VMs.
+    pub fn vm_locks(&self) -> PathBuf {
+        self.below_root("var/lock/qemu-server")
     }
 
     /// The socket of the VM's QEMU monitor.

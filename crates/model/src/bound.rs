@@ -128,6 +128,24 @@ impl RelativeLimits {
         [self.cpu_min, self.cpu_max, self.memory_min, self.memory_max] == [None; 4]
     }
 
+    /// The same limits as `manage` would store them.
+    pub fn as_admin_limits(&self) -> AdminLimits {
+        fn range<T>(
+            min: Option<Percentage>,
+            max: Option<Percentage>,
+        ) -> Option<RequestedLimits<Bound<T>>> {
+            min.or(max).map(|_| RequestedLimits {
+                min: min.map(Bound::Percentage),
+                max: max.map(Bound::Percentage),
+            })
+        }
+        AdminLimits {
+            cpu: range(self.cpu_min, self.cpu_max),
+            memory: range(self.memory_min, self.memory_max),
+            cpu_method: None,
+        }
+    }
+
     /// Fills the minimums and maximums that have no size yet.
     fn fill(
         self,

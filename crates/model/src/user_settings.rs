@@ -97,6 +97,9 @@ pub struct UserLimits {
     /// How `manage` has chosen the guest, if its tag does not show that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chosen: Option<Chosen>,
+    /// Whether the agent keeps the guest prepared as with `prepare: true`, because it is the clone of a template with percentages.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub prepare: bool,
 }
 
 /// All settings that users made for one guest. They survive a restart of the agent and move with the guest to another
@@ -143,7 +146,7 @@ impl<T: Ord + Copy> UserLimit<T> {
 impl UserLimits {
     /// Whether there is nothing to store.
     pub fn is_empty(&self) -> bool {
-        !self.has_values() && self.chosen.is_none()
+        !self.has_values() && self.chosen.is_none() && !self.prepare
     }
 
     /// Whether a user or `manage` has set a limit or a method.
@@ -156,6 +159,7 @@ impl UserLimits {
         Self {
             admin: self.admin,
             chosen: self.chosen,
+            prepare: self.prepare,
             cpu: self.cpu.as_ref().and_then(|cpu| cpu.allowed(&allow.cpu)),
             memory: self
                 .memory
@@ -169,6 +173,7 @@ impl UserLimits {
         Self {
             admin: self.admin,
             chosen: self.chosen,
+            prepare: self.prepare,
             cpu: self.cpu.clone().filter(|limit| !limit.has_ended(now)),
             memory: self.memory.clone().filter(|limit| !limit.has_ended(now)),
         }
@@ -209,6 +214,7 @@ impl VmSettings {
             memory,
             admin,
             chosen,
+            ..
         } = users.allowed(&self.allow);
         let mut settings = self.with_admin_limits(admin);
         if let Some(chosen) = chosen.filter(|_| self.chosen != Chosen::ByName) {

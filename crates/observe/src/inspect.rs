@@ -352,7 +352,7 @@ impl VmReadings {
             running: runs,
             can,
             advice,
-            pending: config.pending.clone(),
+            pending: config.pending_changes(configured),
             hints: balloon_remarks(self.answered(), system, automatic),
             need: self.need(&config),
             balloon: self.allocated(),

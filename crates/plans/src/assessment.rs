@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use vm_autoscale_cluster::{SharedFiles, virtio_mem_support};
 use vm_autoscale_model::{
-    Actor, Amount, ConfiguredOptions, Correction, CpuMethod, FailedPlug, Gap, GrowthRange,
-    GuestKind, GuestReach, LastBoot, Limits, MemoryMethod, Method, Mode, Moment, Resource,
-    Selection, UserLimits, VmSettings,
+    Actor, AdminLimits, Amount, ConfiguredOptions, Correction, CpuMethod, FailedPlug, Gap,
+    GrowthRange, GuestKind, GuestReach, LastBoot, Limits, MemoryMethod, Method, Mode, Moment,
+    Resource, Selection, UserLimits, VmSettings,
 };
 use vm_autoscale_observe::{Inspection, VmReadings};
-use vm_autoscale_preparation::{Change, Preparation, Ranges, SizeEdit};
+use vm_autoscale_preparation::{Change, ForClones, Preparation, Ranges, SizeEdit};
 use vm_autoscale_pve::advice::resize::size_of;
 use vm_autoscale_pve::guest_agent::has_guest_agent;
-use vm_autoscale_pve::{Hotplug, Methods, VmConfig};
+use vm_autoscale_pve::{Advice, Hotplug, Methods, VmConfig};
 
 use crate::{Inputs, PrepareOrder, Refusal, automatic, ceiling, reach, writing};
 
@@ -57,6 +57,7 @@ pub struct Assessment {
     /// The advice for all limits of the guest.
     pub(super) advised: Advised,
     pub(super) automatic: Option<Automatic>,
+    pub(super) for_clones: Option<ForClones>,
 }
 
 impl Assessment {
@@ -78,7 +79,10 @@ impl Assessment {
         limits.admin.update(order.limits);
         let preparation = guest.preparation(files)?;
         let base = preparation.percentage_base();
-        let configured = settings.after_opt_in(&inputs.candidate()?)?;
+        let mut configured = settings.after_opt_in(&inputs.candidate()?)?;
+        if limits.prepare {
+            configured.to_mut().prepare = true;
+        }
         let next = match guest.config.kind() {
             GuestKind::Lxc => guest.configured,
             GuestKind::Qemu => guest
@@ -132,12 +136,22 @@ impl Assessment {
         let admins = configured.with_admin_limits(limits.admin);
         let shrinks_always =
             |resource: &Resource| admins.shrinks_always(*resource, &adviser.next, &settings.ledger);
+        let has_own_limits = settings.vms.contains_key(&guest.vm) || limits.has_values();
+        let for_clones =
+            (guest.config.template && !admins.relative.is_empty()).then(|| ForClones {
+                template: guest.vm,
+                limits: if has_own_limits {
+                    admins.relative.as_admin_limits()
+                } else {
+                    AdminLimits::default()
+                },
+            });
         let facts = reach::Guest {
             found: &advised.found,
             own,
             configured: &guest.configured,
             next: adviser.next,
-            has_own_limits: settings.vms.contains_key(&guest.vm) || limits.has_values(),
+            has_own_limits,
             onlines_vcpus: has_guest_agent(&guest.config) && own.guest_agent.onlines_vcpus(),
             shrinks_always: Resource::ALL.into_iter().filter(shrinks_always).collect(),
             automatic: gaps,
@@ -150,6 +164,7 @@ impl Assessment {
             growth: facts.growth(),
             advised,
             automatic,
+            for_clones,
         })
     }
 
@@ -343,15 +358,21 @@ impl<F: SharedFiles> Adviser<'_, F> {
             .scheduled_at(guest.at, &settings.zone)
             .settings
             .mode;
-        if !is_managed || guest.config.kind() == GuestKind::Lxc {
+        if guest.config.kind() == GuestKind::Lxc {
             return Ok(None);
+        }
+        if self.preparation.is_withheld() {
+            gaps.extend(Resource::ALL.map(|resource| (resource, Gap::PreparationDue)));
+            return Ok(None);
+        }
+        if !is_managed {
+            return Ok(self.give_edited_cores());
         }
         // Other users need the privileges of `prepare` to change these options.
         limits.cpu.take_if(|limit| limit.by != Actor::Root);
         limits.memory.take_if(|limit| limit.by != Actor::Root);
         let exclusion = self.inputs.exclusion()?;
-        if self.settings.prepare
-            && mode == Mode::Auto
+        if mode == Mode::Auto
             && exclusion.is_none()
             && let Some((resource, follow)) = self.follow_edit(&limits)?
         {
@@ -471,11 +492,28 @@ impl<F: SharedFiles> Adviser<'_, F> {
         }
     }
 
+    /// The change that gives an unmanaged VM its edited `cores`, if our `vcpus` would keep it from them.
+    fn give_edited_cores(&self) -> Option<Automatic> {
+        let edit = self
+            .preparation
+            .size_edit(Resource::Cpu)
+            .filter(|edit| edit.is_held_back)?;
+        let change = self.preparation.follow(&edit, &Advice::default(), true);
+        let (from, to) = (edit.from, edit.to);
+        Some(Automatic::Correct(
+            Box::new(change),
+            Some(Correction::Resized { from, to }),
+        ))
+    }
+
     /// The first resource whose size an admin has edited, with the change that prepares the VM as if it had had that size before.
     fn follow_edit(&self, limits: &UserLimits) -> Result<Option<(Resource, Automatic)>, Refusal> {
         let own = self.settings.with_limits(limits);
         for resource in Resource::ALL {
-            let Some(edit) = self.preparation.size_edit(resource) else {
+            let is_followed = |edit: &SizeEdit| {
+                self.settings.prepare || resource == Resource::Cpu && edit.is_held_back
+            };
+            let Some(edit) = self.preparation.size_edit(resource).filter(is_followed) else {
                 continue;
             };
             let maximum = own.maximum(resource, &edit.before).map(Amount::value);

@@ -79,11 +79,17 @@ impl GuestCommand for Prepare {
 
     fn plan(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
         let guest = inputs.guest;
-        // The assessment has no automatic preparation for an excluded guest.
+        if self.due.is_some() && guest.config.is_hibernated() {
+            return Ok(Plan::last([Step::Edit(FileEdit::Withhold)]));
+        }
+        let is_withheld = || guest.known_preparation(inputs.files).is_withheld();
         if matches!(self.phase, Phase::Show | Phase::Repair | Phase::Change)
-            && self.due.is_none()
             && let Some(why) = inputs.exclusion()?
+            && !is_withheld()
         {
+            if self.due.is_some() {
+                return Ok(Plan::last([]));
+            }
             let kind = guest.config.kind();
             return Err(Refusal::Conflict(format!(
                 "{kind} {} is not prepared, because {why}",
@@ -114,7 +120,7 @@ impl GuestCommand for Prepare {
                     .preparation(inputs.files)?
                     .next_start(inputs.here(), false);
                 prepared.warnings = found.sentences(guest.vm);
-                prepared.pending.clone_from(&guest.config.pending);
+                prepared.pending = guest.config.pending_changes(&guest.configured);
                 Ok(Plan::last([]))
             }
         }
@@ -147,6 +153,7 @@ impl Prepare {
             _ => return Ok(Plan::last([])),
         }
         let ranges = std::mem::take(&mut assessment.advised.ranges);
+        let for_clones = assessment.for_clones;
         let (mut prepared, change) = advise(inputs, assessment, self.order)?;
         let obstacle = balloon_obstacle(inputs, &change)?;
         if self.phase == Phase::Show {
@@ -165,7 +172,7 @@ impl Prepare {
         let adds_dimms = hotplug.is_some_and(|it| it.value.contains("memory"))
             && !inputs.guest.config.hotplug.contains(&Hotplug::Memory);
         let plan = if prepared.has_changes() || !ranges.is_empty() {
-            writing::write(inputs, change.for_ranges(ranges))?
+            writing::write(inputs, change.for_ranges(ranges).for_clones(for_clones))?
         } else {
             Plan::default()
         };

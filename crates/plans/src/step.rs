@@ -100,6 +100,10 @@ pub enum FileEdit {
         /// The setting `record_in_notes`.
         in_notes: bool,
     },
+    /// See [`OwnedConfig::withhold`].
+    Withhold,
+    /// See [`OwnedConfig::inherit_limits`].
+    InheritLimits,
     /// Write the values from before `prepare`.
     UndoPreparation,
     /// See [`OwnedConfig::restore_balloon`].
@@ -136,6 +140,8 @@ impl FileEdit {
             } => {
                 result.repairs = present.repair(files, runs, *node, *doubts_dimms, *in_notes)?;
             }
+            Self::Withhold => present.withhold(files)?,
+            Self::InheritLimits => present.inherit_limits(files)?,
             Self::UndoPreparation => {
                 let (change, undone) = present.preparation(files)?.undo();
                 if undone != Undone::default() {

@@ -7,6 +7,7 @@ mod corrections;
 mod floors;
 mod orders;
 mod proxmox;
+mod sequences;
 mod starts;
 mod states;
 

@@ -61,13 +61,15 @@ pub(crate) fn repair(
     in_notes: bool,
 ) -> Result<Plan, Refusal> {
     let guest = inputs.guest;
-    let (found, change) = guest
-        .preparation(inputs.files)?
-        .next_start(inputs.here(), doubts_dimms);
+    let preparation = guest.preparation(inputs.files)?;
+    let (found, change) = preparation.next_start(inputs.here(), doubts_dimms);
     if found.repairs.is_empty() {
         return Ok(Plan::default());
     }
     let mut plan = raise_balloon(inputs, &change)?;
+    if preparation.template().is_some() && !inputs.settings.vms.contains_key(&guest.vm) {
+        plan.steps.push(Step::Edit(FileEdit::InheritLimits));
+    }
     plan.steps.push(Step::Edit(FileEdit::Repair {
         node: inputs.here(),
         doubts_dimms,

@@ -10,7 +10,7 @@ use crate::file::{
     GuestFile, Values, agree, are_same, number, options, overlay, text, top, with_settings,
 };
 use crate::line::Line;
-use crate::record::{Edition, History, Intent, Record, Written};
+use crate::record::{Edition, ForClones, History, Intent, Record, Written};
 use crate::state::{Origin, State};
 use crate::{Preparation, Ranges, is_of, legacy};
 use vm_autoscale_model::{Amount, Cores, GuestKind, Mib, Resource, Setting, SizeOption, SizeValue};
@@ -101,6 +101,13 @@ impl Change {
         self
     }
 
+    /// Stores what the clones of the template inherit.
+    #[must_use]
+    pub fn for_clones(mut self, for_clones: Option<ForClones>) -> Self {
+        self.record.for_clones = for_clones;
+        self
+    }
+
     /// The values that differ from those of the next start in `lines`; `None` deletes an option.
     pub fn differences(&self, lines: &ConfigLines) -> BTreeMap<String, Option<String>> {
         let sizes = self.targets.iter().flat_map(|target| &target.at_start);
@@ -127,6 +134,8 @@ impl Preparation<'_> {
     pub fn no_change(&self) -> Change {
         let mut record = self.record.clone();
         record.awaited.settle(self.file.config, self.file.lines);
+        // A repair puts these back before any other change.
+        record.withheld = None;
         for resource in Resource::ALL {
             if !matches!(
                 self.state(resource),
@@ -546,6 +555,11 @@ impl Preparation<'_> {
     fn notes(&self) -> Option<Notes> {
         let mut line = Line {
             deflate_on_oom: self.deflates(),
+            template: self
+                .record
+                .for_clones
+                .map(|it| it.template)
+                .filter(|_| self.is_prepared()),
             ..Line::default()
         };
         for (name, option) in self.features() {

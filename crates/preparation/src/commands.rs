@@ -24,6 +24,8 @@ pub struct SizeEdit {
     pub before: ConfiguredOptions,
     /// The new `cores` or `memory`, in vCPUs or MiB, if the admin has changed nothing else.
     pub ceiling: Option<f64>,
+    /// Whether the admin has changed only `cores` or `memory`, so that our holder keeps the VM from its new size.
+    pub is_held_back: bool,
     /// Whether the preparation before the edit had a ceiling.
     pub had_ceiling: bool,
     /// The size to which the edit has lowered the balloon of a running VM, because of our `shares: 0`.
@@ -110,6 +112,7 @@ impl Preparation<'_> {
             before: file.options(&edit.base.plain),
             ceiling: (edit.kind == EditKind::Ceiling && edit.base.has_ceiling(file))
                 .then(|| file.ceiling(&edit.as_is.written)),
+            is_held_back: edit.kind == EditKind::Ceiling,
             had_ceiling: edit.base.has_ceiling(file),
             edit: Edit::clone(edit),
         })

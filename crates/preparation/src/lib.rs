@@ -23,6 +23,7 @@ mod record;
 mod resize;
 mod sizes;
 mod state;
+mod withheld;
 
 use std::collections::BTreeMap;
 
@@ -30,14 +31,14 @@ use file::option_named;
 use line::Line;
 use record::{History, PreparedOption};
 use state::{Classified, Evidence, Source, State};
-use vm_autoscale_model::{Identity, Resource};
+use vm_autoscale_model::{AdminLimits, Identity, Resource, VmId};
 
 pub use change::{Applied, Change, Notes};
 pub use commands::SizeEdit;
 pub use file::GuestFile;
 pub use line::place_of_line;
 pub use next_start::{Conflict, NextStart, Repair};
-pub use record::{PreparedRange, Record};
+pub use record::{ForClones, PreparedRange, Record};
 pub use resize::{Resize, ResizeLimits, ResizeOutcome, ResizePlan};
 
 /// The limits for which each resource is prepared.
@@ -52,6 +53,8 @@ pub struct Preparation<'a> {
     /// The record of this guest, with histories from any source.
     record: Record,
     source: Source,
+    /// The template that the notes name.
+    template: Option<VmId>,
     cpu: Classified,
     memory: Classified,
 }
@@ -78,6 +81,7 @@ impl<'a> Preparation<'a> {
             stored,
             record,
             source,
+            template: line.template,
             cpu,
             memory,
         }
@@ -171,8 +175,8 @@ impl<'a> Preparation<'a> {
 
     /// Whether a value of `prepare`, `rightsize`, an undo or a repair waits for a power cycle.
     pub fn waits_for_power_cycle(&self) -> bool {
-        let mut pending = self.file.config.pending.iter();
-        pending.any(|name| self.waits_for(name))
+        let pending = self.file.config.pending_changes(&self.file.configured);
+        pending.iter().any(|name| self.waits_for(name))
     }
 
     /// The limits for which the VM was last prepared. After an undo, none counts as blocked or lowered, so that none is tried again.
@@ -182,6 +186,20 @@ impl<'a> Preparation<'a> {
             (range.was_blocked, range.lowered) = (false, None);
         }
         ranges
+    }
+
+    /// The template that a new clone names in its notes.
+    pub fn template(&self) -> Option<VmId> {
+        self.template
+            .filter(|_| self.source == Source::Notes && !self.file.config.template)
+    }
+
+    /// The limits that a new clone gets from the record of its [template](Self::template). Users with few permissions can write notes,
+    /// so the creation time, which only a copy shares, must confirm them.
+    pub fn inherited(&self, template: &Record) -> Option<AdminLimits> {
+        let created = self.file.config.created;
+        let limits = template.for_clones.map(|for_clones| for_clones.limits);
+        limits.filter(|_| created.is_some() && created == template.created)
     }
 
     /// Whether the guest has no evidence of a preparation, but all values of one in the record of an `other` VM that was created at

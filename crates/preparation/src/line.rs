@@ -12,11 +12,12 @@ use std::ops::Range;
 
 use crate::file::{GuestFile, Values, option_named, options, text};
 use crate::record::{Edition, PreparedOption};
-use vm_autoscale_model::Resource;
+use vm_autoscale_model::{Resource, VmId};
 
 const BEGIN: &str = "<!-- vm-autoscale prepared ";
 const VERSION: &str = "version=1";
 const END: &str = " -->";
+const TEMPLATE: &str = "template=";
 const INTERIM: &str = "interim";
 const DEFLATES: &str = "deflate-on-oom";
 /// The options beside the sizes that `prepare` sets.
@@ -28,6 +29,8 @@ pub(crate) struct Line {
     pub(crate) editions: BTreeMap<Resource, Vec<Edition>>,
     pub(crate) features: BTreeMap<String, PreparedOption>,
     pub(crate) deflate_on_oom: bool,
+    /// The VMID of a template whose record has limits for its clones.
+    pub(crate) template: Option<VmId>,
 }
 
 /// The place of the hidden line of a preparation in `notes`.
@@ -72,6 +75,9 @@ impl Line {
             .split(';');
         for part in parts.take(8).map(str::trim) {
             line.deflate_on_oom |= part == DEFLATES;
+            line.template = line
+                .template
+                .or_else(|| part.strip_prefix(TEMPLATE)?.parse().ok());
             match pair(part) {
                 Some((name, [before, value])) if FEATURES.contains(&name) => {
                     let values = value.into_iter().collect();
@@ -108,6 +114,10 @@ impl Line {
             parts.extend(pair(&word).is_some().then_some(word.clone()));
         }
         parts.extend(self.deflate_on_oom.then(|| DEFLATES.to_owned()));
+        parts.extend(
+            self.template
+                .map(|template| format!("{TEMPLATE}{template}")),
+        );
         (!parts.is_empty()).then(|| format!("{BEGIN}{VERSION}; {}{END}", parts.join("; ")))
     }
 }

@@ -28,6 +28,11 @@ pub struct NextStart {
 pub enum Repair {
     /// `vcpus` is above the cores of the next start, and gets this value.
     Vcpus(Option<u32>),
+    /// The agent has raised `vcpus`, and the next start gets this configured value. So the VM never boots with its growth, and a tool
+    /// can repeat its `cores`.
+    GrownVcpus(Option<u32>),
+    /// Our pending values were taken out while the VM was hibernated.
+    Withheld,
     /// `shares: 0` was deleted.
     Shares,
     /// The agent's `balloon` would leave no memory to a guest whose DIMMs stay offline. It is reset to the configured value.
@@ -96,7 +101,7 @@ impl NextStart {
 impl Repair {
     /// Whether an admin wants to know of the fault.
     pub fn is_news(self) -> bool {
-        self != Self::Outdated
+        !matches!(self, Self::Outdated | Self::GrownVcpus(_) | Self::Withheld)
     }
 }
 
@@ -105,6 +110,8 @@ impl fmt::Display for Repair {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Vcpus(_) => "vcpus is above the new cores, so the VM would not start",
+            Self::GrownVcpus(_) => "it would boot with the vCPUs of its growth",
+            Self::Withheld => "the pending values from before its hibernation are missing",
             Self::Shares => "shares: 0 was deleted, so auto-ballooning would raise the VM to its ceiling",
             Self::Balloon(_) => {
                 "the guest may boot without its DIMMs, and the `balloon` value that the agent set would then leave it no memory"
@@ -170,6 +177,10 @@ impl Preparation<'_> {
         if !self.file.is_vm() {
             return (found, change);
         }
+        if self.is_withheld() {
+            found.repairs.push(Repair::Withheld);
+            return (found, change);
+        }
         let is_outdated = self.source != Source::Record
             || self.stored.intent.is_some()
             || change.record.histories != self.record.histories
@@ -202,7 +213,9 @@ impl Preparation<'_> {
         }
         for repair in &found.repairs {
             let (option, value) = match repair {
-                Repair::Vcpus(vcpus) => (SizeOption::Vcpus, vcpus.map(u64::from)),
+                Repair::Vcpus(vcpus) | Repair::GrownVcpus(vcpus) => {
+                    (SizeOption::Vcpus, vcpus.map(u64::from))
+                }
                 Repair::Balloon(size) => (SizeOption::Balloon, size.map(|size| size.0)),
                 _ => continue,
             };
@@ -330,6 +343,11 @@ impl Preparation<'_> {
                 .vcpus
                 .map(|vcpus| vcpus.min(as_configured.max_vcpus()));
             found.repairs.push(Repair::Vcpus(next.vcpus));
+        } else if matches!(self.cpu.state, State::Prepared(_))
+            && file.starts_scaled(vcpus)
+            && next.plugged_vcpus() > as_configured.plugged_vcpus()
+        {
+            found.repairs.push(Repair::GrownVcpus(as_configured.vcpus));
         }
         next.with_pending = None;
         // A device that would prevent the start has its own repair.

@@ -10,8 +10,10 @@ use serde::{Deserialize, Serialize};
 use crate::awaited::Awaited;
 use crate::file::{GuestFile, Values, agree, are_same, number, options, parse, resource_of, top};
 use crate::legacy;
+use crate::withheld::Withheld;
 use vm_autoscale_model::{
-    Amount, Format, LastBoot, Method, Moment, Resource, SizeOption, SizeValue, Stored, VmId,
+    AdminLimits, Amount, Format, LastBoot, Method, Moment, Resource, SizeOption, SizeValue, Stored,
+    VmId,
 };
 use vm_autoscale_pve::config_file::ConfigLines;
 
@@ -45,11 +47,24 @@ pub struct Record {
     pub(crate) ranges: BTreeMap<Resource, PreparedRange>,
     #[serde(default, skip_serializing_if = "Awaited::is_empty")]
     pub(crate) awaited: Awaited,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) withheld: Option<Box<Withheld>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) for_clones: Option<ForClones>,
     /// A change that has begun.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) intent: Option<Box<Intent>>,
     #[serde(flatten)]
     pub(crate) legacy: legacy::Keys,
+}
+
+/// What a template that is prepared for percentages passes on to its clones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ForClones {
+    /// The template itself, which its notes name.
+    pub template: VmId,
+    /// Its own limits that are percentages. Those of a profile apply to a clone anyway.
+    pub limits: AdminLimits,
 }
 
 /// The record that applies as soon as the guest has these values at its next start.

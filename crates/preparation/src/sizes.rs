@@ -17,6 +17,12 @@ impl Preparation<'_> {
             .chain(was_pending)
     }
 
+    /// Whether the VM has a memory ceiling now or at its next start, or a tool has just taken it back.
+    pub fn has_had_memory_ceiling(&self) -> bool {
+        self.recent(Resource::Memory)
+            .any(|edition| edition.has_ceiling(&self.file))
+    }
+
     /// The configured size of `resource` in the running guest, and at its next start.
     pub fn sizes(&self, resource: Resource) -> [Option<Amount>; 2] {
         let running = self.file.running(resource);

@@ -33,8 +33,8 @@ pub fn hibernation_warning(layout: &Layout) -> Option<String> {
     let fixed @ [a, b, c] = if major < 9 { [8, 4, 5] } else { [9, 0, 28] };
     (installed < fixed).then(|| {
         format!(
-            "qemu-server {major}.{minor}.{patch} cannot resume a hibernated VM that has pending options, such as those of `prepare` and \
-             `rightsize`; upgrade it to {a}.{b}.{c} or later, or power-cycle such a VM before you hibernate it"
+            "qemu-server {major}.{minor}.{patch} cannot resume a hibernated VM that has pending options, and only the running \
+             agent takes its own out of such a VM; upgrade it to {a}.{b}.{c} or later, or power-cycle the VM before you hibernate it"
         )
     })
 }

@@ -44,6 +44,7 @@ mod output;
 mod overcommitted_node;
 mod page;
 mod play;
+mod prepared_starts;
 mod prometheus;
 mod random;
 mod report;

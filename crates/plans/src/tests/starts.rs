@@ -13,7 +13,7 @@ const WIDE_DEVICE: &str = "-m maxmem=512G -object memory-backend-ram,id=vmas-mem
     virtio-mem-pci,id=vmas,memdev=vmas-mem,bus=pci.2,addr=0x1e,memaddr=0x7f00000000,unplugged-inaccessible=off";
 
 /// The quick start for a running VM with these `options` beside the original ones.
-fn quick_start(options: &str) -> Node {
+pub(super) fn quick_start(options: &str) -> Node {
     let mut node = Node::with_range(&format!("{ORIGINAL}{options}"), 64);
     node.move_to(16, 46);
     node.with_method(MemoryMethod::Auto).automatic()
@@ -38,7 +38,7 @@ impl Node {
     }
 
     /// `qm set --args`, or Revert with the active value.
-    fn set_args(&self, args: Option<&str>) {
+    pub(super) fn set_args(&self, args: Option<&str>) {
         let mut lines = self.guest().lines;
         lines.set_pending("args", args);
         self.put(&lines.text());
@@ -51,12 +51,12 @@ impl Node {
         ranges.find(|range| range.resource == resource)?.gap
     }
 
-    fn move_to(&mut self, cpus: u32, address_bits: u32) {
+    pub(super) fn move_to(&mut self, cpus: u32, address_bits: u32) {
         self.places.here.cpus = Some(cpus);
         self.places.here.limits.address_bits = Some(address_bits);
     }
 
-    fn starts(&self) -> bool {
+    pub(super) fn starts(&self) -> bool {
         let found = obstacles(&self.next(), self.places.here);
         !found
             .iter()

@@ -233,6 +233,18 @@ impl VmConfig {
         self.with_pending.as_deref().unwrap_or(self)
     }
 
+    /// The pending options that change a VM with the `configured` ones. A grown VM has its configured `vcpus` pending, which does not count.
+    pub fn pending_changes(&self, configured: &ConfiguredOptions) -> Vec<String> {
+        let mut pending = self.pending.clone();
+        pending.retain(|option| option != "vcpus" || self.next().vcpus != configured.vcpus);
+        pending
+    }
+
+    /// Whether the VM has saved its memory to a disk, and has stopped (QemuServer.pm: vm_suspend).
+    pub fn is_hibernated(&self) -> bool {
+        self.lock.as_deref() == Some("suspended")
+    }
+
     /// Whether a value of `option` waits for a power cycle.
     pub fn is_pending(&self, option: &str) -> bool {
         self.pending.iter().any(|pending| pending == option)

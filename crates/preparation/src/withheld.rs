@@ -1,0 +1,79 @@
+//! An old qemu-server applies pending values when it resumes a hibernated VM, and QEMU then refuses the saved state. So ours wait in the
+//! record while the VM is hibernated. Its lock keeps everybody else from editing it meanwhile.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Change, Preparation, Record};
+use vm_autoscale_pve::advice::{DeviceChange, deflation};
+use vm_autoscale_pve::config_file::ConfigLines;
+use vm_autoscale_pve::virtio_mem::Device;
+
+/// The pending values that were taken out.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Withheld {
+    /// `None` is a pending deletion.
+    values: BTreeMap<String, Option<String>>,
+    args: Option<OwnWords>,
+}
+
+/// Our part of a pending `args`. The rest is in the active line, and can hold secrets.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+struct OwnWords {
+    device: Option<String>,
+    deflates: bool,
+}
+
+impl Preparation<'_> {
+    /// Whether pending values wait in the record.
+    pub fn is_withheld(&self) -> bool {
+        self.record.withheld.is_some()
+    }
+
+    /// The record and the lines of the VM without our pending values; `None` if it has none. Store the record first.
+    pub fn withhold(&self) -> Option<(Record, ConfigLines)> {
+        let (before, config) = (self.file.lines, self.file.config);
+        let (mut lines, mut withheld) = (before.clone(), Withheld::default());
+        for name in &config.pending {
+            let value = before.at_next_start(name);
+            if name == "args" && self.record.awaited.has_own_args(before) {
+                withheld.args = Some(OwnWords {
+                    device: config.next().virtio_mem.map(|device| device.to_string()),
+                    deflates: value.is_some_and(|args| args.contains(deflation::ARGUMENT)),
+                });
+            } else if name != "args" && self.waits_for(name) {
+                withheld
+                    .values
+                    .insert(name.clone(), value.map(str::to_owned));
+            } else {
+                continue;
+            }
+            lines.set_pending(name, before.active(name));
+        }
+        let record = Record {
+            withheld: Some(Box::new(withheld)),
+            ..self.record.clone()
+        };
+        (lines.text() != before.text()).then_some((record, lines))
+    }
+
+    /// The record and the lines of the VM with the withheld values; `None` if there are none. Store the lines first.
+    pub fn with_withheld(&self) -> Option<(Record, ConfigLines)> {
+        let (mut record, mut lines) = (self.record.clone(), self.file.lines.clone());
+        let withheld = record.withheld.take()?;
+        for (name, value) in &withheld.values {
+            lines.set_pending(name, value.as_deref());
+        }
+        if let Some(OwnWords { device, deflates }) = withheld.args {
+            let device = device.and_then(|words| Device::find(&words));
+            let mut change = Change::default();
+            change.virtio_mem = Some(device.map_or(DeviceChange::Remove, |(device, _)| {
+                DeviceChange::Set(device)
+            }));
+            change.deflation = record.deflate_on_oom.then_some(deflates);
+            lines.set_pending("args", self.args_after(&change).as_deref());
+        }
+        Some((record, lines))
+    }
+}

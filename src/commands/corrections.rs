@@ -1,0 +1,71 @@
+//! Corrects the next start of a VM as soon as a command of Proxmox VE has released its lock. `qm start` needs a third of a second or more
+//! to load, so the correction comes first. This also serves the VMs that have our values but are not managed.
+
+use super::next_start::{is_free, state_of};
+use super::{Context, Daemon, prepare, queue};
+use vm_autoscale_cluster::{Aftermath, GuestState, Mounted};
+use vm_autoscale_host::paths::Layout;
+use vm_autoscale_host::pools;
+use vm_autoscale_model::{NodeName, VmId};
+use vm_autoscale_plans::{Due, Prepare};
+use vm_autoscale_pve::StartNode;
+use vm_autoscale_pve::packages::hibernation_warning;
+
+/// Checks each of `vms`, whose locks were released, and corrects it if necessary.
+pub(super) fn check(daemon: &mut dyn Daemon, vms: impl IntoIterator<Item = VmId>) {
+    let free = vms.into_iter().filter(|vm| may_correct(daemon, *vm));
+    let vms = Vec::from_iter(free.map(|vm| (vm, state_of(daemon, vm).is_some())));
+    if vms.is_empty() {
+        return;
+    }
+    let Context { layout, node, .. } = daemon.context();
+    let find = move || {
+        let due = vms
+            .into_iter()
+            .filter(|(vm, is_managed)| is_due(&layout, &node, *vm, *is_managed));
+        Vec::from_iter(due.map(|(vm, _)| vm))
+    };
+    // After a failure, the check of the next tick finds the same.
+    queue::spawn(daemon, pools::PLANS.run(find), |daemon, due| {
+        for vm in due.unwrap_or_default() {
+            start(daemon, vm);
+        }
+    });
+}
+
+/// Blocks.
+fn is_due(layout: &Layout, node: &NodeName, vm: VmId, is_managed: bool) -> bool {
+    // The check of the next tick knows whether the guest brings DIMMs online.
+    let state = GuestState {
+        is_managed,
+        runs: true,
+        doubts_dimms: false,
+    };
+    let files = Mounted::new(layout.clone());
+    Aftermath::read(&files, node, StartNode::read(layout), vm, state)
+        .is_ok_and(|found| is_needed(&found, layout))
+}
+
+/// Whether a VM with these findings needs a correction. Blocks.
+pub(super) fn is_needed(found: &Aftermath, layout: &Layout) -> bool {
+    found.needs_correction
+        || found.is_hibernated_with_pending && hibernation_warning(layout).is_some()
+}
+
+fn may_correct(daemon: &dyn Daemon, vm: VmId) -> bool {
+    daemon.state().is_some_and(|state| state.pause.is_none())
+        && daemon.not_quorate().is_none()
+        && is_free(daemon, vm)
+}
+
+/// Starts the correction of `vm`. The check of its next start reports a fault that remains.
+pub(super) fn start(daemon: &mut dyn Daemon, vm: VmId) {
+    if may_correct(daemon, vm) && daemon.queue().may_write() {
+        let command = Prepare::automatic(vm, Due::Correction, false);
+        prepare::start_automatic(daemon, vm, command, move |_, failure| {
+            if let Some(why) = failure {
+                tracing::debug!(VMID = vm.get(), "VM {vm} is not corrected: {why}");
+            }
+        });
+    }
+}
