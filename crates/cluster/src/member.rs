@@ -125,15 +125,16 @@ impl Member {
 
         let unacquired = round.vms.iter().filter(|(vm, seen)| {
             let is_acquired = seen.free && round.quorate && !view.holds.contains_key(vm);
-            seen.owner == self.node
-                && (!is_acquired || seen.settings.is_none())
-                && self.own.get(vm).is_none_or(|own| own.baseline().is_none())
+            // What the agent has kept of a guest is compared with its file only while the guest is free.
+            let is_known =
+                seen.free && self.own.get(vm).is_some_and(|own| own.baseline().is_some());
+            seen.owner == self.node && (!is_acquired || seen.settings.is_none()) && !is_known
         });
         self.unacquired
             .refresh(files, &self.node, unacquired, clock.at);
         let own = self.own.iter();
         let own = own.filter_map(|(vm, own)| Some((*vm, own.baseline()?)));
-        for (vm, baseline) in own.chain(self.unacquired.baselines()) {
+        for (vm, baseline) in BTreeMap::from_iter(own.chain(self.unacquired.baselines())) {
             view.configured.insert(vm, baseline.own);
             let values = baseline.agent_values();
             view.agent_values
