@@ -227,8 +227,15 @@ impl Record {
     pub fn mark_overwritten(&mut self, lines: &ConfigLines, names: &[&str]) -> Vec<String> {
         let pending = self.pending_of_editions(lines).into_iter();
         let marked = Vec::from_iter(pending.filter(|it| names.contains(it)).map(str::to_owned));
+        // The configured `vcpus` of a grown VM wait for no new edition. A mark would outlast them, and hide the admin's next edit.
+        let cpu = self
+            .histories
+            .as_ref()
+            .and_then(|all| all.get(&Resource::Cpu));
+        let has_cpu_edition = cpu.is_some_and(|history| !history.is_pending);
         for (name, written) in &mut self.written {
-            written.is_overwritten |= marked.contains(name);
+            let is_for_boot = has_cpu_edition && name == SizeOption::Vcpus.name();
+            written.is_overwritten |= marked.contains(name) && !is_for_boot;
         }
         marked
     }
