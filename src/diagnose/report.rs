@@ -202,7 +202,7 @@ async fn check_node(layout: &Layout, node: &NodeName, vms: &[VmId]) -> Vec<Check
     checks.extend(unreadable.into_iter().map(failure));
     checks.extend(unknown_formats(layout).into_iter().map(failure));
     let files = Mounted::new(layout.clone());
-    let damaged = cluster::damaged_preparations(&files).into_iter();
+    let damaged = cluster::damaged_records(&files).into_iter();
     checks.extend(damaged.map(|(vm, why)| failed(Subject::guest(vm), why)));
     let ha = HaStatus::read(&files);
     let ha = ha.map_or_else(|e| Some(e.to_string()), |ha| ha.problem());

@@ -1,7 +1,9 @@
 //! What the changes of this program have left open in a guest, whether it is managed or not, and whether it runs or not.
 
 use vm_autoscale_model::{ConfiguredOptions, NodeName, Resource, VmId};
-use vm_autoscale_preparation::{Conflict, NextStart, Preparation, Repair, place_of_line};
+use vm_autoscale_preparation::{
+    Circumstances, Conflict, NextStart, Preparation, Repair, place_of_line,
+};
 use vm_autoscale_pve::{StartNode, VmConfig};
 
 use super::authorization::{Denied, read_config_text};
@@ -77,7 +79,13 @@ impl Aftermath {
         if is_ours {
             let doubts_dimms =
                 state.doubts_dimms || !state.runs && preparation.has_dimms_below_balloon();
-            found.next_start = preparation.next_start(hardware, doubts_dimms).0;
+            found.next_start = preparation
+                .next_start(Circumstances {
+                    node: hardware,
+                    runs: state.runs,
+                    doubts_dimms,
+                })
+                .0;
             let like = similar_vm(files, &guest.config, &preparation);
             (found.next_start.conflicts).extend(like.map(Conflict::LooksPrepared));
             found.waits = preparation.waits_for_power_cycle();

@@ -53,7 +53,7 @@ pub use notes::{
 };
 pub use overview::{NodeOverview, Overview, VmOverview};
 pub use owned_config::{OwnedConfig, rightsized};
-pub use preparation_records::damaged_preparations;
+pub use preparation_records::damaged_records;
 pub use read_only::{DryRunChanges, ReadOnly};
 pub use release_requests::{
     ReleaseRequest, end_release, is_outdated, note_managed, request_release, requested_releases,

@@ -12,7 +12,9 @@ use vm_autoscale_model::{
     ConfiguredOptions, Moment, NodeName, OutcomeCause, SizeOption, UserLimits, UserSettings, VmId,
     VmSettings,
 };
-use vm_autoscale_preparation::{Applied, Change, GuestFile, Preparation, Record, Repair};
+use vm_autoscale_preparation::{
+    Applied, Change, Circumstances, GuestFile, Preparation, Record, Repair,
+};
 use vm_autoscale_pve::StartNode;
 use vm_autoscale_pve::config_file::ConfigLines;
 use vm_autoscale_pve::{VmConfig, read_notes};
@@ -366,7 +368,11 @@ impl OwnedConfig {
         in_notes: bool,
     ) -> Result<Vec<Repair>, Denied> {
         let preparation = self.preparation(files)?;
-        let (found, change) = preparation.next_start(node, doubts_dimms);
+        let (found, change) = preparation.next_start(Circumstances {
+            node,
+            runs,
+            doubts_dimms,
+        });
         if let Some((record, lines)) = preparation.with_withheld() {
             self.replace(files, &lines.text())?;
             write_record(files, self.vm, &record)?;

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::edits::Edit;
-use crate::files::{FilesError, SharedFiles, check_format};
+use crate::facts::{FactsError, VmFacts};
+use crate::files::{FilesError, SharedFiles, VMS, check_format};
 use crate::owned_config::OwnedConfig;
 use vm_autoscale_model::{
     BeforePrepare, ConfiguredOptions, DecodeError, Format, GuestKind, NodeName, Stored, VmId,
@@ -38,12 +39,20 @@ pub(crate) fn read_record(files: &impl SharedFiles, vm: VmId) -> Result<Record, 
     })
 }
 
-/// One sentence for each guest whose record is damaged, with the way out.
-pub fn damaged_preparations(files: &impl SharedFiles) -> Vec<(VmId, String)> {
+/// One sentence for each guest whose record or shared data are damaged, with the way out.
+pub fn damaged_records(files: &impl SharedFiles) -> Vec<(VmId, String)> {
     let vms = files.guests(PREPARED).unwrap_or_default().into_iter();
     let is_known = |vm: &VmId| check_format(files, &record_path(*vm), Format::Preparation).is_ok();
     let damage = |vm| Some((vm, read_record(files, vm).err()?.to_string()));
-    vms.filter(is_known).filter_map(damage).collect()
+    let damaged_facts = |vm| match VmFacts::read(files, vm) {
+        Err(damage @ FactsError::Damaged { .. }) => Some((vm, damage.to_string())),
+        _ => None,
+    };
+    let with_facts = files.guests(VMS).unwrap_or_default().into_iter();
+    let records = vms.filter(is_known).filter_map(damage);
+    records
+        .chain(with_facts.filter_map(damaged_facts))
+        .collect()
 }
 
 pub(crate) fn write_record(

@@ -3,6 +3,7 @@
 use vm_autoscale_cluster::OwnedConfig;
 use vm_autoscale_model::{Candidate, MemoryAccount, Settings};
 use vm_autoscale_observe::{ContainerReadings, VmReadings};
+use vm_autoscale_preparation::Circumstances;
 use vm_autoscale_pve::start_rules::ANY_NODE;
 use vm_autoscale_pve::{Datacenter, StartNode, StartNodes};
 
@@ -74,6 +75,15 @@ impl<F> Inputs<'_, F> {
     /// This node. An undo and a repair also work if it is unknown.
     pub(crate) fn here(&self) -> StartNode {
         self.places.as_ref().map_or(ANY_NODE, |places| places.here)
+    }
+
+    /// The circumstances for the warnings of a command, which leave out what only a stopped VM gets.
+    pub(crate) fn circumstances(&self) -> Circumstances {
+        Circumstances {
+            node: self.here(),
+            runs: true,
+            doubts_dimms: false,
+        }
     }
 
     /// The properties by which the settings select the guest.

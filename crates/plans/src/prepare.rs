@@ -118,7 +118,7 @@ impl GuestCommand for Prepare {
                 prepared.reach.ranges = ranges;
                 let (found, _) = guest
                     .preparation(inputs.files)?
-                    .next_start(inputs.here(), false);
+                    .next_start(inputs.circumstances());
                 prepared.warnings = found.sentences(guest.vm);
                 prepared.pending = guest.config.pending_changes(&guest.configured);
                 Ok(Plan::last([]))
@@ -258,7 +258,10 @@ fn advise(
         not_advised: advice.not_advised,
         not_known: advice.not_known,
         costs: advice.costs,
-        warnings: preparation.next_start(inputs.here(), false).0.sentences(vm),
+        warnings: preparation
+            .next_start(inputs.circumstances())
+            .0
+            .sentences(vm),
         start: advice.start,
         growth,
         notes: cpu_notes(vm, &own, &next)
@@ -335,7 +338,7 @@ impl GuestCommand for UndoPrepare {
                 return Err(Refusal::OnlyRoot);
             }
             // The VM keeps its ceiling until its power cycle, so it still needs `shares: 0`. The agent repairs only managed VMs.
-            let (found, _) = preparation.next_start(inputs.here(), false);
+            let (found, _) = preparation.next_start(inputs.circumstances());
             if !self.has_repaired && found.repairs.contains(&Repair::Shares) {
                 let plan = writing::repair(inputs, false, false)?;
                 self.has_repaired = true;

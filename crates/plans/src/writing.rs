@@ -2,7 +2,7 @@
 
 use vm_autoscale_cluster::SharedFiles;
 use vm_autoscale_model::{Mib, pressure_margin};
-use vm_autoscale_preparation::{Change, Repair};
+use vm_autoscale_preparation::{Change, Circumstances, Repair};
 
 use crate::{FileEdit, Inputs, Plan, Refusal, Step};
 
@@ -62,7 +62,12 @@ pub(crate) fn repair(
 ) -> Result<Plan, Refusal> {
     let guest = inputs.guest;
     let preparation = guest.preparation(inputs.files)?;
-    let (found, change) = preparation.next_start(inputs.here(), doubts_dimms);
+    // A stopped VM needs the most repairs. The edit finds out under the lock whether the VM runs.
+    let (found, change) = preparation.next_start(Circumstances {
+        node: inputs.here(),
+        runs: false,
+        doubts_dimms,
+    });
     if found.repairs.is_empty() {
         return Ok(Plan::default());
     }

@@ -37,7 +37,7 @@ pub use change::{Applied, Change, Notes};
 pub use commands::SizeEdit;
 pub use file::GuestFile;
 pub use line::place_of_line;
-pub use next_start::{Conflict, NextStart, Repair};
+pub use next_start::{Circumstances, Conflict, NextStart, Repair};
 pub use record::{ForClones, PreparedRange, Record};
 pub use resize::{Resize, ResizeLimits, ResizeOutcome, ResizePlan};
 

@@ -14,6 +14,17 @@ use vm_autoscale_model::{Mib, Resource, SizeOption, VmId};
 use vm_autoscale_pve::advice::DeviceChange;
 use vm_autoscale_pve::{Hotplug, StartNode, VmConfig, start_rules, virtio_mem};
 
+/// What the check depends on beside the files.
+#[derive(Debug, Clone, Copy)]
+pub struct Circumstances {
+    /// The node of the VM.
+    pub node: StartNode,
+    /// Whether the VM runs.
+    pub runs: bool,
+    /// Whether the guest may not bring its DIMMs online at boot. That is assumed anyway while its memory hotplug is pending.
+    pub doubts_dimms: bool,
+}
+
 /// The result of the check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NextStart {
@@ -170,9 +181,11 @@ impl Conflict {
 }
 
 impl Preparation<'_> {
-    /// Checks the next start on `node`, and returns the findings with the change that makes their repairs. `doubts_dimms` says that the
-    /// guest may not bring its DIMMs online at boot; that also goes for a guest whose memory hotplug is still pending.
-    pub fn next_start(&self, node: StartNode, doubts_dimms: bool) -> (NextStart, Change) {
+    /// Checks the next start, and returns the findings with the change that makes their repairs.
+    pub fn next_start(&self, circumstances: Circumstances) -> (NextStart, Change) {
+        let Circumstances {
+            node, doubts_dimms, ..
+        } = circumstances;
         let (mut found, mut change) = (NextStart::default(), self.no_change());
         if !self.file.is_vm() {
             return (found, change);
@@ -202,7 +215,7 @@ impl Preparation<'_> {
             found.repairs.push(Repair::Cores);
             self.set(&mut change, edition, Timing::Stay);
         }
-        self.check_args(node, &mut found, &mut change);
+        self.check_args(circumstances, &mut found, &mut change);
         if !self.file.config.template {
             let as_configured = self.file.config.next_as_configured(&self.file.configured);
             self.check_start(&as_configured, &mut found);
@@ -250,7 +263,12 @@ impl Preparation<'_> {
         })
     }
 
-    fn check_args(&self, node: StartNode, found: &mut NextStart, change: &mut Change) {
+    fn check_args(
+        &self,
+        Circumstances { node, runs, .. }: Circumstances,
+        found: &mut NextStart,
+        change: &mut Change,
+    ) {
         if self.has_virtio_mem() && self.file.lines.has_several("args") {
             found.conflicts.push(Conflict::SeveralArgs);
         }
@@ -262,7 +280,11 @@ impl Preparation<'_> {
         let Some(device) = next.virtio_mem else {
             return;
         };
-        let narrowed = device.narrowed(&next, node.limits);
+        // A running VM gets no pending value only for the sake of a node that it may never see.
+        let is_time = !runs
+            || self.file.config.is_pending("args")
+            || virtio_mem::conflict(&next, node.limits).is_some();
+        let narrowed = device.narrowed(&next, node.limits).filter(|_| is_time);
         next.virtio_mem = narrowed.or(Some(device));
         if let Some(conflict) = virtio_mem::conflict(&next, node.limits) {
             found.repairs.push(Repair::VirtioMem(conflict));

@@ -76,6 +76,23 @@ fn starts_right_after_an_edit() {
 }
 
 #[test]
+fn a_vm_with_a_wide_device_starts_on_a_desktop_cpu() {
+    let args = "-m maxmem=512G -object memory-backend-ram,id=vmas-mem,size=4096M,reserve=off -device \
+        virtio-mem-pci,id=vmas,memdev=vmas-mem,bus=pci.2,addr=0x1e,memaddr=0x7f00000000,unplugged-inaccessible=off";
+    let node = Node::with([stock().set("cpu", "host").set("args", args).stopped()]);
+    let cpuinfo = std::fs::read_to_string(node.path("proc/cpuinfo")).unwrap();
+    node.write(
+        "proc/cpuinfo",
+        &cpuinfo.replace("48 bits physical", "39 bits physical"),
+    );
+    assert_ne!(node.qm(["start", "101"]).code, Some(0));
+    node.write_config("");
+    node.daemon()
+        .says("39 address bits; the configuration is repaired");
+    qm(&node, "start 101");
+}
+
+#[test]
 fn more_cores_take_effect_in_an_unmanaged_clone_and_after_a_release() {
     let (node, _daemon) = prepared();
     qm(&node, "clone 101 130");
@@ -168,6 +185,16 @@ fn doctor_names_the_way_out_of_a_damaged_record() {
         "{found}"
     );
     std::fs::remove_file(node.path(record)).unwrap();
+
+    let facts = "etc/pve/vm-autoscale/vms/101.json";
+    node.write(facts, "{");
+    let found = node.agent(["doctor"]).stdout;
+    assert!(
+        found.contains("vms/101.json is damaged") && found.contains("moved away"),
+        "{found}"
+    );
+    std::fs::remove_file(node.path(facts)).unwrap();
+
     node.agent(["prepare", "101", "--undo"]).succeeded();
     let next = config(&node, 101).next().clone();
     assert_eq!((next.cores, next.virtio_mem), (2, None));

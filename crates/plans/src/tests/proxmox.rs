@@ -2,6 +2,7 @@
 
 use vm_autoscale_cluster::{VmFacts, adopt_requested_values};
 use vm_autoscale_model::Percentage;
+use vm_autoscale_preparation::Circumstances;
 use vm_autoscale_pve::VmConfig;
 
 use super::*;
@@ -257,7 +258,11 @@ impl Node {
         let (found, _) = guest
             .preparation(&self.files)
             .unwrap()
-            .next_start(self.places.here, false);
+            .next_start(Circumstances {
+                node: self.places.here,
+                runs: self.runs(),
+                doubts_dimms: false,
+            });
         found.sentences(vm())
     }
 }

@@ -216,6 +216,17 @@ fn a_vm_that_arrives_on_a_smaller_node_is_repaired_for_it() {
 }
 
 #[test]
+fn a_wide_device_is_narrowed_when_its_vm_has_stopped() {
+    let mut node = quick_start(&format!("args: {WIDE_DEVICE}\n"));
+    node.settings.profiles.get_mut("default").unwrap().prepare = false;
+    node.settle();
+    assert_eq!(node.guest().config.pending, [""; 0]);
+    let node = node.stopped();
+    node.settle();
+    assert!(node.guest().text.contains("args: -m maxmem=128G "));
+}
+
+#[test]
 fn a_cpu_argument_takes_the_cpu_hotplug_back() {
     let node = prepared();
     node.set_args(Some("-cpu host,kvm=off"));

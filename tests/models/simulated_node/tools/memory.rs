@@ -112,6 +112,26 @@ fn most_mib(session: &Session, config: &VmConfig) -> u64 {
         .min(MOST_MIB)
 }
 
+/// Whether `maxmem` in `args`, the hole below 4 GiB and the PCI range do not fit into the address bits that `cpu: host` has on this node
+/// (QEMU: hw/i386/pc.c: pc_memory_init).
+fn exceeds_address_bits_of_node(session: &Session, config: &VmConfig) -> bool {
+    let maxmem_gib = || -> Option<u64> {
+        config
+            .get("args")?
+            .split_once("maxmem=")?
+            .1
+            .split_once('G')?
+            .0
+            .parse()
+            .ok()
+    };
+    let is_host = config.get("cpu").is_some_and(|cpu| cpu.starts_with("host"));
+    let sizes = maxmem_gib()
+        .filter(|_| is_host)
+        .zip(host_address_bits(session));
+    sizes.is_some_and(|(gib, bits)| gib + 36 > 1 << bits.saturating_sub(30))
+}
+
 fn host_address_bits(session: &Session) -> Option<u32> {
     let cpuinfo = session.read("proc/cpuinfo")?;
     let line = cpuinfo
@@ -270,6 +290,9 @@ fn record(session: &Session, vmid: u32, config: &mut VmConfig, mib: u64) -> Done
 pub(crate) fn check_at_start(session: &Session, config: &VmConfig) -> Done<()> {
     if config.get("hugepages").is_some() && !config.flag("numa") {
         return Err(Failure::died("numa needs to be enabled to use hugepages"));
+    }
+    if exceeds_address_bits_of_node(session, config) {
+        return Err(Failure::died("start failed: QEMU exited with code 1"));
     }
     if !config.hotplugs("memory") {
         return Ok(());
