@@ -77,13 +77,22 @@ impl Readings {
                 let ConfiguredOptions {
                     max_vcpus,
                     virtio_mem,
+                    vcpus: present,
                     ..
                 } = vm.configured_options;
+                // A baseline lags behind a power cycle for a moment. Its unset `vcpus` must not mean all cores of a new ceiling.
+                let lags = configured.max_vcpus != max_vcpus;
+                let vcpus = configured.vcpus.or(present.filter(|_| lags));
                 vm.configured_options = ConfiguredOptions {
                     max_vcpus,
                     virtio_mem,
+                    vcpus,
                     ..*configured
                 };
+                // A grown VM has its configured `vcpus` pending, which is no new size.
+                if vcpus.is_some() && present > vcpus {
+                    vm.pending.retain(|option| option != "vcpus");
+                }
                 // With a pending `memory`, the ceiling of the balloon depends on the configured size. So does the time for which a
                 // container keeps its memory.
                 if (vm.memory.balloon.most.is_some() || vm.container.is_some())

@@ -115,10 +115,26 @@ fn a_grown_vm_boots_with_its_configured_vcpus_and_takes_the_cores_of_a_playbook(
     });
     let found = node.agent(["doctor", "101"]).stdout;
     assert!(found.contains("no fault found"), "{found}");
+    let status = node.agent(["status"]).stdout;
+    assert!(!status.contains("power cycle"), "{status}");
     daemon.stop();
     qm(&node, "set 101 --cores 2");
     qm(&node, "reboot 101");
     assert_eq!(config(&node, 101).plugged_vcpus(), 2);
+}
+
+#[test]
+fn a_grown_vm_that_the_dialog_resizes_boots_with_that_size_and_not_with_its_new_ceiling() {
+    let (node, daemon) = prepared();
+    node.set_load(101, |load| load.cpu = Curve::Constant(3.8));
+    daemon.says("vCPUs 2 → 4");
+    node.set_load(101, |load| load.cpu = Curve::Constant(0.2));
+    qm(&node, "set 101 --cores 4 --delete vcpus");
+    daemon.says("CPU can reach 4 of the 8 cores");
+    qm(&node, "reboot 101");
+    node.await_boot(101);
+    daemon.says("CPU can reach the 8 cores");
+    assert_eq!((config(&node, 101).vcpus, node.vm(101).vcpus), (Some(4), 4));
 }
 
 #[test]

@@ -124,7 +124,7 @@ fn check(events: &[Event]) -> Result<(), TestCaseError> {
         let is_ceiling = |cores| {
             [&config, next]
                 .iter()
-                .any(|it| it.vcpus.is_some() && it.cores == cores)
+                .any(|it| it.hotplug.contains(&Hotplug::Cpu) && it.cores == cores)
         };
         if matches!(event, Event::Cores(cores) if is_ceiling(cores)) {
             continue;
