@@ -311,3 +311,19 @@ pub(super) fn origin(url: &Url) -> String {
 pub(super) fn chain(error: &dyn std::error::Error) -> String {
     line(&with_causes(error), 2 * QUOTE)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_header_takes_any_text_of_one_line() {
+        let bytes = |text| {
+            header_value("Title", text)
+                .ok()
+                .map(|it| it.as_bytes().to_vec())
+        };
+        assert_eq!(bytes("Büro"), Some("Büro".into()));
+        assert_eq!(bytes("a\nb"), None);
+    }
+}
