@@ -83,13 +83,13 @@ fn load(node: &Node, id: u32, cpu: f64, mib: f64) {
 #[ignore = "slow: .ci/run runs it"]
 fn two_limits_and_a_power_cycle_let_the_fleet_grow_and_all_of_it_is_undone() {
     let node = Node::fleet();
-    node.write_config(&LIMITS.replace(", method: balloon", ""));
     let before = sizes(&node);
     let vms = || before.keys().copied().filter(|id| *id < 200);
     // These VMs get ceilings, and the containers keep their own method.
-    vms()
-        .chain([124])
-        .for_each(|id| node.set_conf(id, "kvm", Some("0")));
+    let section = |id: u32| format!("  {id}: {{memory: {{method: balloon}}}}\n");
+    let sections = String::from_iter(vms().chain([124]).map(section));
+    let limits = LIMITS.replace(", method: balloon", "");
+    node.write_config(&format!("{limits}vms:\n{sections}"));
     let configs = || -> Vec<_> {
         let of_containers = before.range(200..).map(|(id, _)| node.ct_conf(*id));
         vms()
