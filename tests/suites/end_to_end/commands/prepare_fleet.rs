@@ -85,9 +85,14 @@ fn two_limits_and_a_power_cycle_let_the_fleet_grow_and_all_of_it_is_undone() {
     let node = Node::fleet();
     let before = sizes(&node);
     let vms = || before.keys().copied().filter(|id| *id < 200);
-    // These VMs get ceilings, and the containers keep their own method.
+    // The VMs without memory hotplug get ceilings, and the containers keep their own method.
     let section = |id: u32| format!("  {id}: {{memory: {{method: balloon}}}}\n");
-    let sections = String::from_iter(vms().chain([124]).map(section));
+    let has_dimms = |id: &u32| {
+        let config = vm_autoscale_pve::VmConfig::parse(&node.conf(*id));
+        config.hotplug.contains(&vm_autoscale_pve::Hotplug::Memory)
+    };
+    let without_dimms = vms().chain([124]).filter(|id| !has_dimms(id));
+    let sections = String::from_iter(without_dimms.map(section));
     let limits = LIMITS.replace(", method: balloon", "");
     node.write_config(&format!("{limits}vms:\n{sections}"));
     let configs = || -> Vec<_> {
