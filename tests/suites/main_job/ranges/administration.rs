@@ -3,6 +3,8 @@
 use std::fs;
 use std::time::Instant;
 
+use vm_autoscale_pve::VmConfig;
+
 use super::{await_line, lines, qm, start};
 use crate::support::scenario::{OtherSpec, Statistics};
 use crate::support::{Daemon, Node, Vm, eventually};
@@ -148,13 +150,11 @@ const EVENTS: [Event; 9] = [
             for_all(node, "set {} --cores 3 --memory 10240 --balloon 10240");
             await_size(&daemon, 10240);
             for_all(node, "set {} --cores 3 --memory 10240 --balloon 10240");
-            // The grown VM has more `vcpus` than the new `cores` until the agent has reacted.
-            eventually("the next start has no more vCPUs than cores", || {
-                let conf = node.conf(GROWN);
-                conf.lines()
-                    .filter_map(|line| line.strip_prefix("vcpus: "))
-                    .next_back()
-                    <= Some("3")
+            await_line(&daemon, GROWN, "is no longer prepared");
+            // The grown VM has more active `vcpus` than the new `cores`, so it needs a pending deletion.
+            eventually("the next start has the vCPUs of the playbook", || {
+                let config = VmConfig::parse(&node.conf(GROWN));
+                (config.next().max_vcpus(), config.next().vcpus) == (3, None)
             });
             restart(node, "reboot {}");
             daemon
