@@ -41,6 +41,10 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: ManageOrde
         && daemon
             .state()
             .is_some_and(|state| state.leaves_vcpus_offline(vm));
+    let is_windows = daemon
+        .guests()
+        .config(vm)
+        .is_some_and(|config| config.is_windows());
     let work = async move {
         let mut managed = manage(&context, &rights, &users, &order).await?;
         if !dry_run {
@@ -59,7 +63,7 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: ManageOrde
             .iter_mut()
             .filter(|_| leaves_vcpus_offline)
         {
-            range.note_offline_vcpus(vm);
+            range.note_offline_vcpus(vm, is_windows);
         }
         CommandResult::Managed(managed.into())
     };

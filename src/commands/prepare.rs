@@ -1,11 +1,11 @@
 //! `prepare` and its undo in the daemon. [`Prepare`] and [`UndoPrepare`] have the plans.
 
-use super::run::{problem, run_command};
+use super::run::{problem, run_after_tick, run_command};
 use super::{Context, Daemon, offline, queue, records};
 use vm_autoscale_api::{ApiProblem, CommandResult, Prepared, ProblemCode, Request};
 use vm_autoscale_model::present::VIRTIO_MEM_COSTS;
 use vm_autoscale_model::present::detail::NOTHING_TO_SET;
-use vm_autoscale_model::{Actor, Command, Correction, DeflateOnOom, VirtioMemChange, VmId};
+use vm_autoscale_model::{Actor, Command, Correction, DeflateOnOom, Mib, VirtioMemChange, VmId};
 use vm_autoscale_plans::{Prepare, PrepareOrder, Refusal, UndoPrepare};
 
 pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: PrepareOrder, is_undo: bool) {
@@ -59,8 +59,9 @@ pub(super) fn start_automatic(
     then: impl FnOnce(&mut dyn Daemon, Option<String>) + Send + 'static,
 ) {
     let context = daemon.context();
+    let offline = daemon.guests().vm_readings(vm).and_then(|it| it.offline);
     let work = async move {
-        run(&context, vm, &mut command)
+        run(&context, vm, &mut command, offline)
             .await
             .map(|()| command.prepared)
     };
@@ -106,18 +107,21 @@ pub(super) async fn prepare(
     is_preview: bool,
 ) -> Result<Prepared, ApiProblem> {
     let mut command = Prepare::new(order, is_preview);
-    let ran = run(context, order.vm, &mut command).await;
+    let ran = run(context, order.vm, &mut command, None).await;
     ran.map(|()| command.prepared)
         .map_err(|why| failed(order.vm, why))
 }
 
 /// Runs `command`, and logs what its answer does not tell.
-async fn run(context: &Context, vm: VmId, command: &mut Prepare) -> Result<(), Refusal> {
-    run_command(context, vm, command).await?;
+async fn run(
+    context: &Context,
+    vm: VmId,
+    command: &mut Prepare,
+    offline: Option<Mib>,
+) -> Result<(), Refusal> {
+    run_after_tick(context, vm, command, offline).await?;
     let corrections = &command.corrections;
-    let needs_attention = corrections
-        .iter()
-        .any(|it| matches!(it, Correction::CeilingUndone { .. }));
+    let needs_attention = corrections.iter().any(Correction::is_undo);
     match Correction::sentence(corrections, vm) {
         Some(line) if needs_attention => tracing::warn!(VMID = vm.get(), "VM {vm}: {line}"),
         Some(line) => tracing::info!(VMID = vm.get(), "VM {vm}: {line}"),

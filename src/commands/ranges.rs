@@ -16,8 +16,8 @@ use super::{Context, Daemon, assess, prepare, queue};
 use vm_autoscale_host::pools;
 use vm_autoscale_model::present::{overridden_by_manage, stays_released};
 use vm_autoscale_model::{
-    CapabilityCause, ConfiguredOptions, FailedPlug, Gap, GuestKind, LastBoot, MemoryAccount, Power,
-    Reason, Resource, ScalingRange, Selection, Settings, Snapshot, UserLimits, VmId, VmView,
+    CapabilityCause, ConfiguredOptions, FailedPlug, Gap, GuestKind, LastBoot, MemoryAccount, Mib,
+    Power, Reason, Resource, ScalingRange, Selection, Settings, Snapshot, UserLimits, VmId, VmView,
 };
 use vm_autoscale_plans::{Assessment, Due, Prepare};
 use vm_autoscale_pve::VmConfig;
@@ -74,6 +74,7 @@ struct Facts {
     limits: Option<UserLimits>,
     obstacles: [Option<Discriminant<CapabilityCause>>; 3],
     leaves_vcpus_offline: bool,
+    offline_memory: Option<Mib>,
     is_ceiling_too_high: bool,
     is_range_short: bool,
     /// Whether a ceiling on this node counts in full, because its VM is new and has not booted yet.
@@ -248,6 +249,7 @@ fn facts(
         obstacles: [&vm.can.vcpus, &vm.can.balloon, &vm.can.dimm]
             .map(|can| can.obstacle().map(discriminant)),
         leaves_vcpus_offline: daemon.state()?.leaves_vcpus_offline(vm.id),
+        offline_memory: vm.memory.offline,
         last_boot: account.map(|account| account.last_boot(vm.id)),
         awaits_boot: account
             .is_some_and(|account| account.boots.values().any(LastBoot::is_unknown))
@@ -314,7 +316,7 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
     if facts.leaves_vcpus_offline {
         ranges
             .iter_mut()
-            .for_each(|range| range.note_offline_vcpus(vm));
+            .for_each(|range| range.note_offline_vcpus(vm, facts.config.0.is_windows()));
     }
     let now = Instant::now();
     let awaits_boot = facts.awaits_boot;

@@ -10,7 +10,7 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
 use vm_autoscale_model::present::detail;
 use vm_autoscale_model::{
-    MemoryAccount, NodeName, OutcomeCause, Settings, VmId, has_excluding_tag,
+    MemoryAccount, Mib, NodeName, OutcomeCause, Settings, VmId, has_excluding_tag,
 };
 use vm_autoscale_observe::{ContainerReadings, VmReadings, start_nodes};
 use vm_autoscale_plans::{
@@ -28,9 +28,30 @@ pub(super) async fn run_command<C: GuestCommand + Send + 'static>(
     vm: VmId,
     command: &mut C,
 ) -> Result<(), Refusal> {
+    run_after_tick(context, vm, command, None).await
+}
+
+/// The same with the [`offline`](VmReadings::offline) memory of the last tick, which the command's own reading cannot show.
+///
+/// # Errors
+/// As [`run_command`].
+pub(super) async fn run_after_tick<C: GuestCommand + Send + 'static>(
+    context: &Context,
+    vm: VmId,
+    command: &mut C,
+    offline: Option<Mib>,
+) -> Result<(), Refusal> {
     let (mut readings, mut commitment) = (CommandReadings::default(), None);
     loop {
-        let (guest, plan) = next_plan(context, vm, command, &mut readings, &mut commitment).await?;
+        let plan = next_plan(
+            context,
+            vm,
+            command,
+            offline,
+            &mut readings,
+            &mut commitment,
+        );
+        let (guest, plan) = plan.await?;
         let guest = Arc::new(guest);
         for step in &plan.steps {
             let result = context.executor.run_step(&guest, step);
@@ -50,6 +71,7 @@ async fn next_plan<C: GuestCommand + Send + 'static>(
     context: &Context,
     vm: VmId,
     command: &mut C,
+    offline: Option<Mib>,
     readings: &mut CommandReadings,
     commitment: &mut Option<Commitment>,
 ) -> Result<(OwnedConfig, Plan), Refusal> {
@@ -72,7 +94,8 @@ async fn next_plan<C: GuestCommand + Send + 'static>(
                 return Ok((guest, plan));
             }
             Err(Refusal::Needs(Needed::Vm)) => {
-                readings.vm = Some(VmReadings::read(layout, vm, config).await);
+                let read = VmReadings::read(layout, vm, config).await;
+                readings.vm = Some(read.map(|read| VmReadings { offline, ..read }));
             }
             Err(Refusal::Needs(Needed::Container)) => {
                 readings.container = Some(ContainerReadings::read(layout, vm, config).await);

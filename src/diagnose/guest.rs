@@ -201,13 +201,22 @@ pub(super) async fn examine(
         Some(configured),
         fails_over,
     );
-    let found = match inspection.await {
+    let mut found = match inspection.await {
         Ok(found) => found,
         Err(why) => {
             findings.faults.push(of_guest(why));
             return findings;
         }
     };
+    // Only the running agent sees a reboot inside the guest.
+    if let Some((readings, seen)) = found
+        .readings
+        .as_mut()
+        .zip(state.and_then(|state| state.vm(vm)))
+    {
+        let is_unknown = |range: &ScalingRange| matches!(range.gap, Some(Gap::Unknown { .. }));
+        readings.may_be_booting |= seen.ranges.iter().any(is_unknown);
+    }
     let mut gains = Gain::of(&found);
     let assessment = assess(layout, node, settings, vm, found.readings.clone(), || {
         account
@@ -218,7 +227,7 @@ pub(super) async fn examine(
     if state.is_some_and(|state| state.leaves_vcpus_offline(vm)) {
         ranges
             .iter_mut()
-            .for_each(|range| range.note_offline_vcpus(vm));
+            .for_each(|range| range.note_offline_vcpus(vm, found.config.is_windows()));
     }
     // Only the running agent tests the guest.
     let tested = state
@@ -331,7 +340,7 @@ fn warnings(
     let may_be_silent = found.config.is_windows() && found.balloon.is_some();
     // Without a configured balloon, the method already names the obstacle.
     let has_statistics = (found.config.container.is_some() || found.config.has_balloon())
-        && (!may_be_silent || scaling.demands(Resource::Memory));
+        && (!may_be_silent || scaling.demands(Resource::Memory) && !found.is_windows_booting());
     if let (Err(why), true) = (&found.need, found.running && has_statistics) {
         all.push(format!(
             "{why}: the {}'s memory cannot be measured",

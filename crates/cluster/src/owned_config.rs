@@ -426,7 +426,12 @@ impl OwnedConfig {
     pub fn remove_spent_line(&self, files: &impl SharedFiles) -> Result<(), Denied> {
         let (preparation, left) = (self.preparation(files)?, self.agents_options());
         let pending = preparation.pending_of_editions();
-        if !left.is_empty() && left.iter().all(|option| pending.contains(&option.name())) {
+        let next = self.config.next().configured_options();
+        let is_replaced = |option: &SizeOption| {
+            pending.contains(&option.name())
+                || *option == SizeOption::Memory && next.memory == self.configured.memory
+        };
+        if !left.is_empty() && left.iter().all(is_replaced) {
             self.replace(files, &with_line(&self.text, None))?;
             VmFacts::remove(files, self.vm)?;
         }

@@ -139,7 +139,9 @@ fn balloon(vm: &VmView) -> MethodState {
     let has = usable.get().unwrap_or_default();
     let total = vm.memory.ceiling.get().unwrap_or_default();
     // Returning memory does not go through Proxmox VE, which refuses a balloon above a pending `memory`.
-    let most = (vm.memory.balloon.most).map(|most| most.max(vm.configured_options.most_memory()));
+    let most = vm
+        .new_memory()
+        .map(|most| most.max(vm.configured_options.most_memory()));
     let total = most.map_or(total, |most| most.min(total));
     let offline_dimms = vm
         .memory
@@ -190,7 +192,7 @@ fn virtio_mem(vm: &VmView) -> MethodState {
 
 /// The obstacle to a balloon of `size`, if a smaller `memory` waits for a power cycle.
 fn pending_memory_below(vm: &VmView, size: Mib) -> Option<Reason> {
-    let pending = vm.memory.balloon.most.filter(|most| *most < size)?;
+    let pending = vm.new_memory().filter(|most| *most < size)?;
     Some(MethodObstacle::PendingMemory(pending).into())
 }
 

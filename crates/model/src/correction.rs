@@ -22,9 +22,19 @@ pub enum Correction {
         /// The memory that the running guest keeps.
         until_power_cycle: Option<Mib>,
     },
+    /// Memory hotplug is taken back, because Windows does not use its DIMMs.
+    DimmsUndone {
+        /// The memory that the running guest uses.
+        has: Mib,
+    },
 }
 
 impl Correction {
+    /// Whether a preparation is taken back. Only the agent does that, and the admin must learn of it.
+    pub fn is_undo(&self) -> bool {
+        matches!(self, Self::CeilingUndone { .. } | Self::DimmsUndone { .. })
+    }
+
     /// The line about the `corrections` of one command, which continues the name of `vm`; `None` if there are none.
     pub fn sentence(corrections: &[Self], vm: VmId) -> Option<String> {
         let part = |correction: &Self| {
@@ -35,6 +45,9 @@ impl Correction {
             Self::CeilingUndone { until_power_cycle: Some(ceiling) } => format!(
                 "its balloon driver has not answered, so the guest can take its whole ceiling of {ceiling}. The undo of its memory options is \
                  pending; run `qm reboot {vm}`"
+            ),
+            Self::DimmsUndone { has } => format!(
+                "Windows does not use its DIMMs, and has only {has}. The undo of its memory hotplug is pending; run `qm reboot {vm}`"
             ),
         }
         };

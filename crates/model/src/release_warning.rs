@@ -110,8 +110,6 @@ pub enum ReleaseWarning {
         has: Mib,
         /// The configured memory.
         configured: Mib,
-        /// The command that restores the memory of the stopped VM.
-        command: String,
     },
     /// The configured `balloon` was all memory. With the DIMMs that the VM keeps, that size switches auto-ballooning on.
     AutoBallooning(VmId, Mib),

@@ -105,11 +105,12 @@ pub enum Gap {
 impl ScalingRange {
     /// Adds that the guest `vm` has ignored plugged vCPUs, which only the running agent knows. A pending power cycle can
     /// already be the remedy.
-    pub fn note_offline_vcpus(&mut self, vm: VmId) {
+    pub fn note_offline_vcpus(&mut self, vm: VmId, is_windows: bool) {
         if self.resource == Resource::Cpu && !matches!(self.gap, Some(Gap::PowerCycle { .. })) {
             self.most = self.most.min(self.size);
             self.least = self.most;
             self.gap = Some(Gap::OfflineVcpus);
+            self.needs_udev_rule = !is_windows;
             self.needs_attention = true;
             self.text = self.sentence(vm);
         }

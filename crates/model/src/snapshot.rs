@@ -254,6 +254,18 @@ impl VmView {
     /// The time that a guest can need until its kernel runs all vCPUs and its balloon driver reports.
     pub const LONGEST_BOOT: Duration = Duration::from_secs(300);
 
+    /// Whether the guest is Windows, the only system that fills its memory at boot.
+    pub fn is_windows(&self) -> bool {
+        self.memory.balloon.is_filled_at_boot
+    }
+
+    /// The new `memory` that waits for a power cycle. A VM that has grown by DIMMs has its configured one pending, which is not new.
+    pub fn new_memory(&self) -> Option<Mib> {
+        let is_new =
+            |size: &Mib| self.container.is_some() || *size != self.configured_options.memory;
+        self.memory.balloon.most.filter(is_new)
+    }
+
     /// The properties by which the guest is selected.
     pub fn candidate(&self) -> Candidate<'_> {
         Candidate {

@@ -93,6 +93,10 @@ impl Readings {
                 if vcpus.is_some() && present > vcpus {
                     vm.pending.retain(|option| option != "vcpus");
                 }
+                // The same holds for the `memory` of a VM with DIMMs.
+                if vm.memory.balloon.most != vm.new_memory() {
+                    vm.pending.retain(|option| option != "memory");
+                }
                 // With a pending `memory`, the ceiling of the balloon depends on the configured size. So does the time for which a
                 // container keeps its memory.
                 if (vm.memory.balloon.most.is_some() || vm.container.is_some())

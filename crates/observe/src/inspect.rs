@@ -9,15 +9,15 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{NodeMemory, clock, pools};
 use vm_autoscale_model::{
     Capabilities, Capability, CapabilityCause, ConfiguredOptions, GuestKind, Limits, Mib, Moment,
-    NodeName, Power, Reading, Resource, VmId, VmName, VmSettings,
+    NodeName, Power, Reading, Resource, VmId, VmName, VmSettings, VmView,
 };
 use vm_autoscale_pve::advice::{VirtioMemUse, advise_running, growth_range};
 use vm_autoscale_pve::process::QemuProcess;
 use vm_autoscale_pve::qmp::{self, Answers, GuestStats};
 use vm_autoscale_pve::virtio_mem::Support;
 use vm_autoscale_pve::{
-    Advice, Methods, Running, StartNode, StartNodes, TargetSize, VmConfig, advise, capabilities,
-    container_capabilities, nodes, pmxcfs,
+    Advice, Hotplug, Methods, Running, StartNode, StartNodes, TargetSize, VmConfig, advise,
+    capabilities, container_capabilities, nodes, pmxcfs,
 };
 
 use super::container;
@@ -69,6 +69,11 @@ pub struct Inspection {
 }
 
 impl Inspection {
+    /// Whether the guest is a Windows whose balloon service may be still to start.
+    pub fn is_windows_booting(&self) -> bool {
+        self.config.is_windows() && self.readings.as_ref().is_some_and(|it| it.may_be_booting)
+    }
+
     /// What a container with `config` can do while it runs on this node. That needs no reading of the container.
     pub fn of_container(vm: VmId, config: VmConfig, places: &StartNodes) -> Self {
         let cpus = places.here.cpus.unwrap_or(config.cores);
@@ -197,6 +202,10 @@ pub struct VmReadings {
     pub vcpus: Option<u32>,
     /// Whether the running QEMU offers `deflate-on-oom`.
     pub deflates_on_oom: bool,
+    /// Whether a boot would explain that the guest sends no statistics.
+    pub may_be_booting: bool,
+    /// The memory in DIMMs that the guest does not use. That takes several readings, so only the agent knows it.
+    pub offline: Option<Mib>,
 }
 
 /// The memory that the balloon leaves to a running VM, if that is less than its `config` says. No file shows reclaimed memory.
@@ -231,7 +240,10 @@ impl VmReadings {
 
             Ok(process.map(|process| {
                 let threads = process.vcpu_threads().map(|threads| threads.len() as u32);
-                (threads.ok(), process.deflates_on_oom())
+                let is_new = process
+                    .uptime()
+                    .is_ok_and(|uptime| uptime < VmView::LONGEST_BOOT);
+                (threads.ok(), process.deflates_on_oom(), is_new)
             }))
         };
         let process = read_files(layout, vm, read).await?;
@@ -243,12 +255,14 @@ impl VmReadings {
             !it.as_ref()
                 .is_ok_and(|answers| crate::vm::is_only_backup(config, answers))
         });
-        let (vcpus, deflates_on_oom) = process.unwrap_or_default();
+        let (vcpus, deflates_on_oom, may_be_booting) = process.unwrap_or_default();
         Ok(Self {
             at: clock::now(),
             answers,
             vcpus: vcpus.filter(|count| *count > 0),
             deflates_on_oom,
+            may_be_booting,
+            offline: None,
         })
     }
 
@@ -373,9 +387,13 @@ fn advice(
     balloon: Option<&Capability>,
 ) -> Advice {
     let silence = balloon.and_then(Capability::obstacle);
-    let needs_driver = methods.ceiling || methods.virtio_mem == VirtioMemUse::Required;
-    let silence =
-        silence.filter(|_| needs_driver && wish.memory > next.memory && !next.is_windows());
+    let needs_driver = if next.is_windows() {
+        // Only its statistics show whether Windows boots with its DIMMs.
+        methods.dimms && !methods.ceiling && !next.hotplug.contains(&Hotplug::Memory)
+    } else {
+        methods.ceiling || methods.virtio_mem == VirtioMemUse::Required
+    };
+    let silence = silence.filter(|_| needs_driver && wish.memory > next.memory);
     if silence.is_some() {
         (methods.ceiling, methods.dimms, methods.virtio_mem) =
             (false, false, VirtioMemUse::Ignored);

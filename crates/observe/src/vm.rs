@@ -59,6 +59,12 @@ pub(super) struct VmTracker {
     pub(super) is_plugging: bool,
     /// Whether the guest has just started and has not reported yet. On a full node, its first report gives it a target.
     boots: bool,
+    /// The uptime at which the guest last reported its need.
+    measured: Duration,
+    /// See [`VmReadings::may_be_booting`]. A reboot inside the guest keeps the process, so this counts from the last report.
+    may_be_booting: bool,
+    /// See [`VmReadings::offline`].
+    offline: Option<Mib>,
     /// Whether QEMU polls the guest every second, and whether it does after the last question.
     polls_every_second: (bool, bool),
     /// The report of `pvesh`, if direct readings are missing.
@@ -248,6 +254,8 @@ impl VmTracker {
                 .map(|(_, threads)| threads.len() as u32)
                 .filter(|count| *count > 0),
             deflates_on_oom: self.tracker.system() == GuestSystem::DeflatingLinux,
+            may_be_booting: self.may_be_booting,
+            offline: self.offline,
         };
         if self.pid.is_some() {
             let (at, answers) = self.answers.clone()?;
@@ -311,6 +319,7 @@ impl VmTracker {
         };
         self.fill_cpu(point, process, time, &mut view.cpu);
         self.fill_memory(point, &process.slow, config, &mut view.memory);
+        self.offline = view.memory.offline;
         self.allow_for_start(&mut view);
         view.memory.touched = memory::touched(config, &process.slow, &view.memory.resident);
         let touched = view.memory.touched.get();
@@ -332,6 +341,15 @@ impl VmTracker {
     /// Notes whether the guest boots, and removes the CPU readings that show only that QEMU or the guest is still starting.
     fn allow_for_start(&mut self, view: &mut VmView) {
         let uptime = view.uptime.get().unwrap_or_default();
+        if view
+            .memory
+            .need
+            .value()
+            .is_some_and(|need| !need.includes_cache)
+        {
+            self.measured = uptime;
+        }
+        self.may_be_booting = uptime < self.measured + VmView::LONGEST_BOOT;
         let has_reported = match self.answers().map(|(_, answers)| &answers.guest_stats) {
             Ok(Ok(Some(stats))) => Some(stats.last_update.is_some()),
             _ => None,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use vm_autoscale_cluster::{SharedFiles, virtio_mem_support};
 use vm_autoscale_model::{
     Actor, AdminLimits, Amount, ConfiguredOptions, Correction, CpuMethod, FailedPlug, Gap,
-    GrowthRange, GuestKind, GuestReach, LastBoot, Limits, MemoryMethod, Method, Mode, Moment,
+    GrowthRange, GuestKind, GuestReach, LastBoot, Limits, MemoryMethod, Method, Mib, Mode, Moment,
     Resource, Selection, UserLimits, VmSettings,
 };
 use vm_autoscale_observe::{Inspection, VmReadings};
@@ -388,6 +388,18 @@ impl<F: SharedFiles> Adviser<'_, F> {
             );
             return Ok(Some(Automatic::Correct(Box::new(change), Some(correction))));
         }
+        if let Some(undo) = self.undo_unused_dimms()? {
+            return Ok(Some(undo));
+        }
+        let has_failed_dimms = self.preparation.has_failed_dimms()
+            && self.settings.memory.method == MemoryMethod::Dimm;
+        if has_failed_dimms {
+            let why = format!(
+                "Windows has not used its DIMMs, so the agent has taken memory hotplug back; `vm-autoscale prepare {} --yes` tries again",
+                guest.vm
+            );
+            gaps.push((Resource::Memory, Gap::Blocked { why }));
+        }
         if mode != Mode::Auto {
             return Ok(None);
         }
@@ -410,7 +422,10 @@ impl<F: SharedFiles> Adviser<'_, F> {
                 format!("it is a template, which is prepared only if you name it: `vm-autoscale prepare {vm} --yes`")
             })
         });
-        let due = self.due(&limits, exclusion, gaps)?;
+        let mut due = self.due(&limits, exclusion, gaps)?;
+        if has_failed_dimms {
+            due.remove(&Resource::Memory);
+        }
         if due.is_empty() {
             return Ok(None);
         }
@@ -482,6 +497,29 @@ impl<F: SharedFiles> Adviser<'_, F> {
             }
         }
         Ok(due)
+    }
+
+    /// The undo of our memory hotplug, if that leaves Windows less than its configured memory. Linux can bring its DIMMs online later.
+    fn undo_unused_dimms(&self) -> Result<Option<Automatic>, Refusal> {
+        let guest = self.inputs.guest;
+        if !guest.config.is_windows() {
+            return Ok(None);
+        }
+        let offline = self
+            .inputs
+            .vm()?
+            .offline
+            .filter(|offline| *offline > Mib::ZERO);
+        let has = offline.map(|offline| guest.config.memory.saturating_sub(offline));
+        Ok(has
+            .filter(|has| *has < guest.configured.memory)
+            .and_then(|has| {
+                let change = Box::new(self.preparation.undo_dimms()?);
+                Some(Automatic::Correct(
+                    change,
+                    Some(Correction::DimmsUndone { has }),
+                ))
+            }))
     }
 
     /// Whether `edit` has lowered the balloon of a running guest that may need more.

@@ -132,11 +132,10 @@ impl Prepare {
         let mut assessment = Assessment::new(inputs, self.order)?;
         let automatic = assessment.automatic.take();
         match automatic.filter(|_| self.phase == Phase::Change) {
-            // Only the agent takes the ceiling from a guest without a driver.
             Some(Automatic::Correct(change, correction))
                 if self.corrected <= Resource::ALL.len()
                     && (self.due.is_some()
-                        || !matches!(correction, Some(Correction::CeilingUndone { .. }))) =>
+                        || !correction.as_ref().is_some_and(Correction::is_undo)) =>
             {
                 let plan = writing::write(inputs, *change)?;
                 self.corrections.extend(correction);

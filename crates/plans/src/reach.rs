@@ -126,6 +126,12 @@ impl Guest<'_> {
 
     /// The missing reading that hides what a method can do. A guest that boots has no balloon driver yet.
     fn unread(&self, resource: Resource) -> Option<&CapabilityCause> {
+        if resource == Resource::Memory
+            && self.found.is_windows_booting()
+            && let Some(why @ CapabilityCause::NoBalloonService) = self.found.can.balloon.obstacle()
+        {
+            return Some(why);
+        }
         let mut obstacles = self.methods(resource).filter_map(|(_, can)| can.obstacle());
         obstacles.find(|why| {
             matches!(

@@ -413,13 +413,8 @@ pub fn dimms_missing(
 
 /// The warning about a running VM that has more than its configured memory.
 fn kept_dimms(guest: &OwnedConfig) -> Option<ReleaseWarning> {
-    let (config, configured) = (&guest.config, &guest.configured);
-    let command = memory_step(config, configured).filter(|_| configured.memory < config.memory)?;
-    Some(ReleaseWarning::DimmsKept {
-        has: config.memory,
-        configured: configured.memory,
-        command: command.command(GuestKind::Qemu, guest.vm),
-    })
+    let (has, configured) = (guest.config.memory, guest.configured.memory);
+    (configured < has).then_some(ReleaseWarning::DimmsKept { has, configured })
 }
 
 /// The warning about a running VM that had no auto-ballooning, and gets it because it keeps more memory.

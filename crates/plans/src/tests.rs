@@ -4,6 +4,7 @@
 mod files;
 
 mod corrections;
+mod dimms;
 mod floors;
 mod orders;
 mod proxmox;
@@ -74,6 +75,8 @@ impl Node {
             answers: Some(Err("timed out".to_owned())),
             vcpus: None,
             deflates_on_oom: false,
+            may_be_booting: false,
+            offline: None,
         };
         let readings = CommandReadings {
             vm: Some(Ok(running)),

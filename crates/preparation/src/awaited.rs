@@ -61,6 +61,11 @@ impl Awaited {
         });
     }
 
+    /// Forgets the value of the option `name`.
+    pub(crate) fn forget(&mut self, name: &str) {
+        self.values.remove(name);
+    }
+
     /// Stores the values that a write has made pending, by changing the lines `before` to those `after`, which have this `config`.
     pub(crate) fn record_write(
         &mut self,

@@ -392,8 +392,12 @@ impl Preparation<'_> {
                 .keys()
                 .filter_map(|it| crate::option_named(it)),
         );
-        for option in touched.iter().filter(|it| !config.is_pending(it.name())) {
-            configured.set(*option, config.configured_options().get(*option));
+        for option in &touched {
+            // A repaired size gives no range, so its loss declines no preparation.
+            record.awaited.forget(option.name());
+            if !config.is_pending(option.name()) {
+                configured.set(*option, config.configured_options().get(*option));
+            }
         }
         for target in &change.targets {
             let resource = target.edition.resource();

@@ -9,7 +9,7 @@ use vm_autoscale_model::{
     Amount, ConfiguredOptions, LastBoot, Mib, Resource, Setting, SizeOption, Undone, VmId,
 };
 use vm_autoscale_pve::advice::DeviceChange;
-use vm_autoscale_pve::{Advice, VmConfig};
+use vm_autoscale_pve::{Advice, Hotplug, VmConfig};
 
 /// A size that an admin has set in a prepared VM.
 #[derive(Debug, Clone)]
@@ -64,6 +64,7 @@ impl Preparation<'_> {
         self.add_features(&mut change, settings);
         change.deflation = deflates.then_some(true);
         change.record.deflate_on_oom |= deflates;
+        change.record.has_failed_dimms &= !advice.resources.contains(&Resource::Memory);
         change
     }
 
@@ -209,25 +210,48 @@ impl Preparation<'_> {
         change
     }
 
-    /// Adds to `change` that the CPU options are taken back, if `prepare` has turned CPU hotplug on. Returns whether it has.
-    pub(crate) fn undo_cpu_hotplug(&self, change: &mut Change) -> bool {
+    /// The change that takes the memory options from a VM whose guest does not use its DIMMs; `None` if its memory hotplug is the admin's.
+    pub fn undo_dimms(&self) -> Option<Change> {
+        let mut change = self.no_change();
+        if !self.undo_hotplug(&mut change, Resource::Memory) {
+            return None;
+        }
+        if let Some((name, option)) = self.features().find(|(name, _)| *name == "numa") {
+            change.others.insert(name.clone(), option.before.clone());
+        }
+        change.record.has_failed_dimms = true;
+        Some(change)
+    }
+
+    /// Whether the VM lacks memory hotplug because of [`Self::undo_dimms`].
+    pub fn has_failed_dimms(&self) -> bool {
+        self.record.has_failed_dimms && !self.file.config.next().hotplug.contains(&Hotplug::Memory)
+    }
+
+    /// Adds to `change` that the options of `resource` are taken back, if `prepare` has turned its hotplug on. Returns whether it has.
+    pub(crate) fn undo_hotplug(&self, change: &mut Change, resource: Resource) -> bool {
+        let (own, other) = match resource {
+            Resource::Cpu => ("cpu", "memory"),
+            Resource::Memory => ("memory", "cpu"),
+        };
         let mut features = self.features();
         let Some((name, option)) = features.find(|(name, _)| *name == "hotplug") else {
             return false;
         };
         let before = option.before.as_deref().unwrap_or_default();
-        if before.contains("cpu") {
+        let now = self.file.lines.at_next_start(name).unwrap_or_default();
+        let is_added = |word| now.contains(word) && !before.contains(word);
+        if !is_added(own) {
             return false;
         }
-        let now = self.file.lines.at_next_start(name).unwrap_or_default();
-        if now.contains("memory") && !before.contains("memory") {
-            let others = Vec::from_iter(now.split(',').filter(|word| *word != "cpu"));
+        if is_added(other) {
+            let others = Vec::from_iter(now.split(',').filter(|word| *word != own));
             self.add_features(change, &[Setting::new(name, others.join(","))]);
         } else {
             change.others.insert(name.clone(), option.before.clone());
         }
-        if !change.has_target(Resource::Cpu) {
-            self.undo_resource(change, &mut Undone::default(), Resource::Cpu);
+        if !change.has_target(resource) {
+            self.undo_resource(change, &mut Undone::default(), resource);
         }
         true
     }

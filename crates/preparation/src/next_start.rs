@@ -42,6 +42,8 @@ pub enum Repair {
     /// The agent has raised `vcpus`, and the next start gets this configured value. So the VM never boots with its growth, and a tool
     /// can repeat its `cores`.
     GrownVcpus(Option<u32>),
+    /// The agent has plugged DIMMs, and the next start gets the configured `memory`.
+    GrownMemory,
     /// Our pending values were taken out while the VM was hibernated.
     Withheld,
     /// `shares: 0` was deleted.
@@ -112,7 +114,10 @@ impl NextStart {
 impl Repair {
     /// Whether an admin wants to know of the fault.
     pub fn is_news(self) -> bool {
-        !matches!(self, Self::Outdated | Self::GrownVcpus(_) | Self::Withheld)
+        !matches!(
+            self,
+            Self::Outdated | Self::GrownVcpus(_) | Self::GrownMemory | Self::Withheld
+        )
     }
 }
 
@@ -122,6 +127,7 @@ impl fmt::Display for Repair {
         f.write_str(match self {
             Self::Vcpus(_) => "vcpus is above the new cores, so the VM would not start",
             Self::GrownVcpus(_) => "it would boot with the vCPUs of its growth",
+            Self::GrownMemory => "it would boot with the DIMMs of its growth",
             Self::Withheld => "the pending values from before its hibernation are missing",
             Self::Shares => "shares: 0 was deleted, so auto-ballooning would raise the VM to its ceiling",
             Self::Balloon(_) => {
@@ -184,7 +190,9 @@ impl Preparation<'_> {
     /// Checks the next start, and returns the findings with the change that makes their repairs.
     pub fn next_start(&self, circumstances: Circumstances) -> (NextStart, Change) {
         let Circumstances {
-            node, doubts_dimms, ..
+            node,
+            runs,
+            doubts_dimms,
         } = circumstances;
         let (mut found, mut change) = (NextStart::default(), self.no_change());
         if !self.file.is_vm() {
@@ -205,7 +213,7 @@ impl Preparation<'_> {
             }
         }
         if let Some(option) = start_rules::argument_against_cpu_hotplug(self.file.config.next())
-            && self.undo_cpu_hotplug(&mut change)
+            && self.undo_hotplug(&mut change, Resource::Cpu)
         {
             found.repairs.push(Repair::CpuHotplug(option));
         }
@@ -220,6 +228,7 @@ impl Preparation<'_> {
             let as_configured = self.file.config.next_as_configured(&self.file.configured);
             self.check_start(&as_configured, &mut found);
             self.check_memory(&as_configured, doubts_dimms, &mut found);
+            self.check_dimms(runs, &mut found, &mut change);
             let conflicts =
                 Resource::ALL.map(|resource| self.conflict_of(resource, &as_configured));
             found.conflicts.extend(conflicts.into_iter().flatten());
@@ -408,6 +417,34 @@ impl Preparation<'_> {
             && (is_agents || self.has_memory_ceiling())
         {
             found.conflicts.push(Conflict::Pinned { pins, has });
+        }
+    }
+
+    /// Takes the DIMMs of the agent out of the next start. A running VM gets a pending `memory`, because the agent is too late for
+    /// `qm reboot`, and absent when its node fails. A start from a saved state or for a migration ignores pending values, and so has the
+    /// DIMMs that it needs (QemuServer.pm: vm_start_nolock).
+    fn check_dimms(&self, runs: bool, found: &mut NextStart, change: &mut Change) {
+        let (file, memory) = (&self.file, self.file.configured.memory);
+        let is_grown = file.config.hotplug.contains(&Hotplug::Memory)
+            && file.starts_scaled(SizeOption::Memory)
+            && file.config.memory > memory;
+        // A hibernated VM also resumes after `qm unlock`.
+        let is_saved = file.lines.active("vmstate").is_some();
+        if !is_grown || is_saved || change.has_target(Resource::Memory) {
+            return;
+        }
+        let mut restored = vec![SizeOption::Memory];
+        if file.config.next().balloon > Some(memory) {
+            // Any `qm set` would apply a pending `shares` to the running VM.
+            if runs || !file.starts_scaled(SizeOption::Balloon) {
+                return;
+            }
+            restored.extend([SizeOption::Balloon, SizeOption::Shares]);
+        }
+        found.repairs.push(Repair::GrownMemory);
+        for option in restored.into_iter().filter(|it| file.starts_scaled(*it)) {
+            let value = option.text(file.configured.get(option));
+            change.others.insert(option.name().to_owned(), value);
         }
     }
 

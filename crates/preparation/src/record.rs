@@ -39,6 +39,9 @@ pub struct Record {
     /// Whether the last command was `prepare --undo`.
     #[serde(default)]
     pub(crate) is_undone: bool,
+    /// Whether the agent has taken memory hotplug back, because the guest did not use its DIMMs. Only a command sets it again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_failed_dimms: bool,
     /// The last value of each option that was written to the file without `qm`.
     #[serde(default)]
     pub(crate) written: BTreeMap<String, Written>,
@@ -227,15 +230,18 @@ impl Record {
     pub fn mark_overwritten(&mut self, lines: &ConfigLines, names: &[&str]) -> Vec<String> {
         let pending = self.pending_of_editions(lines).into_iter();
         let marked = Vec::from_iter(pending.filter(|it| names.contains(it)).map(str::to_owned));
-        // The configured `vcpus` of a grown VM wait for no new edition. A mark would outlast them, and hide the admin's next edit.
-        let cpu = self
-            .histories
-            .as_ref()
-            .and_then(|all| all.get(&Resource::Cpu));
-        let has_cpu_edition = cpu.is_some_and(|history| !history.is_pending);
+        // The configured `vcpus` and `memory` of a grown VM wait for no new edition. A mark would outlast them, and hide the admin's next edit.
+        let is_for_boot = |option: &SizeOption| {
+            let history =
+                (self.histories.as_ref()).and_then(|all| all.get(&option.method().resource()));
+            history.is_some_and(|history| !history.is_pending)
+        };
+        let for_boot = [SizeOption::Vcpus, SizeOption::Memory]
+            .into_iter()
+            .filter(is_for_boot);
+        let for_boot = Vec::from_iter(for_boot.map(SizeOption::name));
         for (name, written) in &mut self.written {
-            let is_for_boot = has_cpu_edition && name == SizeOption::Vcpus.name();
-            written.is_overwritten |= marked.contains(name) && !is_for_boot;
+            written.is_overwritten |= marked.contains(name) && !for_boot.contains(&name.as_str());
         }
         marked
     }

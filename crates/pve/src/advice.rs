@@ -431,12 +431,19 @@ impl<'a> Adviser<'a> {
         }
         if !had_dimms {
             let ladder = Ladder::for_config(&self.config, self.places.here.limits.address_bits);
-            self.advice.not_known.push(format!(
-                "whether the guest brings DIMMs online; if /sys/devices/system/memory/auto_online_blocks in the \
-                 guest says \"offline\" and no udev rule does it, the guest has only {} after the power cycle (remedy: \
-                 the kernel option memhp_default_state=online)",
-                ladder.fixed()
-            ));
+            let fixed = ladder.fixed();
+            self.advice.not_known.push(if self.config.is_windows() {
+                format!(
+                    "whether this Windows uses DIMMs; if not, it has only {fixed} after the power cycle, and the agent takes memory \
+                     hotplug back from a managed VM as soon as the balloon service reports that"
+                )
+            } else {
+                format!(
+                    "whether the guest brings DIMMs online; if /sys/devices/system/memory/auto_online_blocks in the \
+                     guest says \"offline\" and no udev rule does it, the guest has only {fixed} after the power cycle (remedy: \
+                     the kernel option memhp_default_state=online)"
+                )
+            });
         }
         name_vhost_limit(&mut self.advice, &self.config, self.places, wish);
     }
@@ -714,8 +721,8 @@ fn dimm_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> Missin
         return Ok(Vec::new());
     }
     // With memory hotplug, all memory above the first GiB is in DIMMs, from the start of the VM.
-    if !config.is_linux() {
-        let why = "only a Linux guest (ostype: l26) is known to use DIMMs";
+    if !config.is_linux() && !config.is_windows() {
+        let why = "only Linux (ostype: l26) and Windows are known to use DIMMs";
         return Err(why.to_owned());
     }
     // Proxmox VE sets the balloon at each start. It would take the one GiB of a guest that leaves its DIMMs offline.

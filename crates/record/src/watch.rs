@@ -448,7 +448,11 @@ impl ProblemTracker {
         // Problems that the decisions reveal.
         for verdict in &plan.verdicts {
             if verdict.leaves_vcpus_offline {
-                let why = present::offline_vcpus(verdict.vm);
+                let is_windows = snapshot
+                    .vms
+                    .get(&verdict.vm)
+                    .is_some_and(VmView::is_windows);
+                let why = present::offline_vcpus(verdict.vm, is_windows);
                 degraded(Problem::OfflineVcpus(verdict.vm), vm_ref(verdict.vm), why);
             }
             if let Some(why) = present::kept_small(kind(verdict.vm), verdict) {

@@ -99,6 +99,8 @@ fn readings(
             answers: Some(Err("the monitor was not asked".to_owned())),
             vcpus: None,
             deflates_on_oom: false,
+            may_be_booting: false,
+            offline: None,
         })),
         container: is_container.then(|| Ok(read_container(layout, guest.vm, &guest.config))),
         memory: memory.map(Ok),

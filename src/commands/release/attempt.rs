@@ -124,8 +124,10 @@ impl VcpusBefore {
         } else {
             self.plugged
         };
-        let plugged = first..context.executor.config(vm).await.ok()?.plugged_vcpus();
-        if plugged.is_empty() {
+        let config = context.executor.config(vm).await.ok()?;
+        let plugged = first..config.plugged_vcpus();
+        // The agent unplugs no vCPU of Windows, so there is none to restore.
+        if plugged.is_empty() || config.is_windows() {
             return None;
         }
         let executor = &context.executor;

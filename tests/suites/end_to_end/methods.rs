@@ -114,12 +114,17 @@ fn memory_beyond_the_balloon_comes_in_dimms() {
             .contains(&format!("memory: {}", node.vm(101).memory_mib))
     });
     daemon.stop();
-    // A release restores the memory of a stopped VM. For a running one, it names the command.
+    // A release restores the memory of a stopped VM. A running one gets it with its next power cycle.
     node.qm(["stop", "102"]).succeeded();
     let released = node.agent(["release", "--all", "--offline"]).stdout;
     assert!(node.conf(102).contains("memory: 2048\n"), "{released}");
-    assert!(!node.conf(101).contains("memory: 2048\n"), "{released}");
-    let line = "after a shutdown: qm set 101 --memory 2048\n";
+    assert!(node.vm(101).memory_mib >= 4096, "{released}");
+    assert!(
+        node.conf(101).ends_with("[PENDING]\nmemory: 2048\n"),
+        "{}",
+        node.conf(101)
+    );
+    let line = "(it was 2 GiB) until the next power cycle";
     assert!(released.contains(line), "{released}");
     let warns = |vm| released.contains(&format!("to prevent that: qm set {vm} --delete balloon"));
     assert!(warns(101) && !warns(102), "{released}");

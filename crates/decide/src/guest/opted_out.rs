@@ -84,8 +84,7 @@ fn is_size_known(vm: &VmView, snapshot: &Snapshot) -> bool {
         Power::Suspended(_) | Power::Unknown(_) => false,
     };
     // The agent's `balloon` would hold the VM below a larger `memory` from its next start on.
-    let awaits_start =
-        vm.memory.balloon.most.is_some() && vm.set_by_agent.contains(&Method::Balloon);
+    let awaits_start = vm.new_memory().is_some() && vm.set_by_agent.contains(&Method::Balloon);
     is_read
         && !awaits_start
         && vm.hold.is_none()

@@ -15,7 +15,7 @@ impl fmt::Display for ReleaseWarning {
             Self::VcpusOffline { plugged, why } => write!(f, "the restored vCPUs may be offline: {why}; run `chcpu -e {}-{}` in the guest, or reboot it", plugged.start, plugged.end.saturating_sub(1)),
             Self::LimitKept { vm, has: Some(has), configured, why } => write!(f, "memory stays at {has} instead of {configured}: {why}; {}", release_again(*vm)),
             Self::LimitKept { vm, has: None, configured, why } => write!(f, "memory is not restored to {configured}: {why}; {}", release_again(*vm)),
-            Self::DimmsKept { has, configured, command } => write!(f, "memory stays at {has} (it was {configured}): a release unplugs no DIMMs of a running VM; after a shutdown: {command}"),
+            Self::DimmsKept { has, configured } => write!(f, "memory stays at {has} (it was {configured}) until the next power cycle: a release unplugs no DIMMs of a running VM"),
             Self::AutoBallooning(vm, least) => write!(f, "balloon is now below memory, so Proxmox VE can shrink the guest to {least} when the node is low on memory; to prevent that: qm set {vm} --delete balloon"),
             Self::DimmsLost { has, configured } => write!(f, "the VM has {has} of memory, and gets the {configured} of its configuration only with a power cycle"),
             Self::DimmsMissing { configured, why, command } => write!(f, "memory is not restored to {configured}: {why}; to try again: {command}"),

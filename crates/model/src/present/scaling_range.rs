@@ -50,9 +50,12 @@ impl ScalingRange {
                 } else {
                     ""
                 };
-                format!(
-                    "{reach}: the guest leaves new vCPUs offline{keeps}. Run this in the guest: `{ADD_UDEV_RULE}`"
-                )
+                let step = if self.needs_udev_rule {
+                    format!("Run this in the guest: `{ADD_UDEV_RULE}`")
+                } else {
+                    format!("{}.", cpu_limit_offer(vm))
+                };
+                format!("{reach}: the guest leaves new vCPUs offline{keeps}. {step}")
             }
             Gap::NeedsCpuLimit => format!(
                 "{reach}: Proxmox VE plugs vCPUs only into Linux. {}.",

@@ -17,11 +17,17 @@ pub fn cpu_limit_offer(vm: VmId) -> String {
 }
 
 /// The problem of a guest that has ignored plugged vCPUs.
-pub fn offline_vcpus(vm: VmId) -> String {
+pub fn offline_vcpus(vm: VmId, is_windows: bool) -> String {
+    let in_guest = if is_windows {
+        String::new()
+    } else {
+        format!(
+            "Run this in the guest: `{ADD_UDEV_RULE}`. If the guest lacks qemu-guest-agent, installing it also helps a prepared VM with \
+             `agent: 1`. Alternatively, "
+        )
+    };
     format!(
-        "the guest leaves new vCPUs offline, so it keeps its configured number; the agent tries again later. Run this in the guest: \
-         `{ADD_UDEV_RULE}`. If the guest lacks qemu-guest-agent, installing it also helps a prepared VM with `agent: 1`. \
-         Alternatively, {}",
+        "the guest leaves new vCPUs offline, so it keeps its configured number; the agent tries again later. {in_guest}{}",
         cpu_limit_offer(vm)
     )
 }

@@ -199,6 +199,32 @@ fn dimms_are_advised_only_on_request_and_never_below_a_balloon() {
 }
 
 #[test]
+fn windows_gets_dimms_only_on_request_and_no_advice_for_linux() {
+    let config = VmConfig::parse("ostype: win11\ncores: 6\nmemory: 4096\n");
+    let of = |method| {
+        let mut own = VmSettings::default();
+        own.memory.method = method;
+        let methods = Methods::wanted_by(&own, &config.configured_options());
+        advise(&config, &places(6, &[]), wish(6), methods)
+    };
+    for method in [
+        MemoryMethod::Auto,
+        MemoryMethod::Balloon,
+        MemoryMethod::VirtioMem,
+    ] {
+        assert_eq!(words(&of(method)), "");
+    }
+    assert!(of(MemoryMethod::Auto).obstacles[&Resource::Memory].contains("`memory.method: dimm`"));
+    let asked = of(MemoryMethod::Dimm);
+    assert_eq!(words(&asked), "hotplug=network,disk,memory,usb numa=1");
+    let unknown = asked.not_known.concat();
+    assert!(
+        unknown.contains("Windows") && !unknown.contains("udev"),
+        "{unknown}"
+    );
+}
+
+#[test]
 fn no_advice_changes_a_running_guest_whose_new_size_is_pending() {
     let wish = TargetSize {
         memory: Mib::gib(12),

@@ -135,10 +135,12 @@ impl Adviser<'_> {
         let by_dimms = dimm_step(config, self.places, wish);
         let other_method = if self.would_take(Resource::Memory, by_ceiling) {
             "; `memory.method: balloon` lets it grow without virtio-mem"
-        } else if self.would_take(Resource::Memory, by_dimms) {
-            "; if the guest brings DIMMs online, `memory.method: dimm` lets it grow by memory hotplug"
-        } else {
+        } else if !self.would_take(Resource::Memory, by_dimms) {
             ""
+        } else if config.is_windows() {
+            "; `memory.method: dimm` lets Windows grow by memory hotplug"
+        } else {
+            "; if the guest brings DIMMs online, `memory.method: dimm` lets it grow by memory hotplug"
         };
         if let Err(conflict) = device_for(config, self.places, Mib(1)) {
             return Some(format!("{conflict}{other_method}"));

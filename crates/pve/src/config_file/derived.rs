@@ -233,10 +233,14 @@ impl VmConfig {
         self.with_pending.as_deref().unwrap_or(self)
     }
 
-    /// The pending options that change a VM with the `configured` ones. A grown VM has its configured `vcpus` pending, which does not count.
+    /// The pending options that change a VM with the `configured` ones. A grown VM has its configured `vcpus` and `memory` pending, which do not count.
     pub fn pending_changes(&self, configured: &ConfiguredOptions) -> Vec<String> {
         let mut pending = self.pending.clone();
-        pending.retain(|option| option != "vcpus" || self.next().vcpus != configured.vcpus);
+        pending.retain(|option| match option.as_str() {
+            "vcpus" => self.next().vcpus != configured.vcpus,
+            "memory" => self.container.is_some() || self.next().memory != configured.memory,
+            _ => true,
+        });
         pending
     }
 

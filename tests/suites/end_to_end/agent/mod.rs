@@ -2,6 +2,7 @@
 
 mod capacity;
 mod defaults;
+mod dimms;
 mod faults;
 mod outdated;
 mod policy_program;

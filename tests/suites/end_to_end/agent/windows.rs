@@ -1,5 +1,7 @@
 //! Guests with the statistics of virtio-win.
 
+use vm_autoscale_pve::{Hotplug, VmConfig};
+
 use super::support::{Daemon, MORE_MEMORY, Node, QUICK, Vm, eventually};
 use super::{code, log_of, resource_state};
 use crate::hand::decides;
@@ -124,4 +126,137 @@ fn without_its_balloon_service_windows_keeps_its_memory_and_the_service_is_named
 
     node.behave(101, |guest| guest.balloon_service = true);
     eventually("the guest grows", || node.vm(101).balloon_mib > 4096);
+}
+
+const BY_DIMMS: &str = "    prepare: true\n    memory: {max: 200%, method: dimm}\n";
+
+/// A Windows VM with 4 GiB, as Proxmox VE creates it.
+fn stock_windows() -> Vm {
+    let vm = Vm::new(101).set("ostype", "win11").without_hotplug();
+    vm.without("balloon").uses_memory(1500.0)
+}
+
+fn gets_memory_hotplug(node: &Node) -> bool {
+    let config = VmConfig::parse(&node.conf(101));
+    config.next().hotplug.contains(&Hotplug::Memory)
+}
+
+fn power_cycle(node: &Node) {
+    node.qm(["reboot", "101"]).succeeded();
+    node.await_boot(101);
+}
+
+#[test]
+fn windows_is_prepared_for_dimms_on_request_and_grows() {
+    let node = Node::with([stock_windows()]);
+    node.write_config(&format!(
+        "{QUICK}{}",
+        BY_DIMMS.replace(", method: dimm", "")
+    ));
+    let daemon = node.daemon();
+    daemon.says("`memory.method: dimm` lets Windows grow");
+    decides(&daemon, 3);
+    assert!(!gets_memory_hotplug(&node));
+    daemon.stop();
+
+    node.write_config(&format!("{QUICK}{BY_DIMMS}"));
+    let daemon = node.daemon();
+    daemon.says("Run `qm reboot 101`.");
+    power_cycle(&node);
+    daemon.says("memory can reach the 8 GiB");
+    node.set_load(101, |load| load.memory_mib = 3300.0.into());
+    eventually("the guest grows", || node.vm(101).memory_mib > 4096);
+    assert!(gets_memory_hotplug(&node));
+    let log = log_of(&node, daemon);
+    assert!(!log.contains("udev"), "{log}");
+}
+
+#[test]
+fn windows_that_boots_without_its_dimms_loses_memory_hotplug_for_good() {
+    let vm = stock_windows().guest(|guest| guest.onlines_memory = false);
+    let node = Node::with([vm.uses_memory(100.0)]);
+    node.write_config(&format!("{QUICK}{BY_DIMMS}"));
+    let daemon = node.daemon();
+    daemon.says("Run `qm reboot 101`.");
+    power_cycle(&node);
+    daemon.says("Windows does not use its DIMMs, and has only 1 GiB");
+    power_cycle(&node);
+    eventually("the guest has its memory", || {
+        node.vm(101).available_mib > 3000.0
+    });
+    decides(&daemon, 6);
+    let config = VmConfig::parse(&node.conf(101));
+    assert!(
+        !gets_memory_hotplug(&node) && !config.next().numa,
+        "{}",
+        daemon.log()
+    );
+    let doctor = node.agent(["doctor", "101"]).stdout;
+    assert!(doctor.contains("has taken memory hotplug back"), "{doctor}");
+}
+
+#[test]
+fn a_booting_windows_gets_no_warning() {
+    let vm = Vm::new(101).set("ostype", "win11").without("balloon");
+    let vm = vm.guest(|guest| guest.balloon_service = false);
+    let node = Node::with([vm.uses_memory(1500.0).stopped()]);
+    node.write_config(&format!("{QUICK}{MORE_MEMORY}"));
+    let daemon = node.daemon();
+    let memory_range = |state: &serde_json::Value| state["vms"][0]["ranges"][1].clone();
+    let awaits_service = || {
+        daemon.eventually("the range is not known", |state| {
+            let range = memory_range(state);
+            range["gap"]["code"] == "unknown" && range.to_string().contains("BalloonService")
+        });
+        decides(&daemon, 3);
+        let doctor = node.agent(["doctor", "101"]).stdout;
+        assert!(doctor.contains("no fault found"), "{doctor}");
+        node.behave(101, |guest| guest.balloon_service = true);
+        daemon.eventually("the range is known", |state| {
+            memory_range(state)["gap"].is_null()
+        });
+    };
+    node.qm(["start", "101"]).succeeded();
+    awaits_service();
+    node.behave(101, |guest| guest.balloon_service = false);
+    node.reboot_inside(101);
+    awaits_service();
+    let log = log_of(&node, daemon);
+    assert!(!log.contains("BalloonService"), "{log}");
+}
+
+#[test]
+fn windows_that_ignores_new_vcpus_is_offered_a_cpu_limit_and_no_udev_rule() {
+    let vm = Vm::new(101).set("ostype", "win11").vcpus(2).cpu(3.5);
+    let node = Node::with([vm.guest(|guest| guest.onlines_vcpus = false)]);
+    node.write_config(QUICK);
+    let daemon = node.daemon();
+    daemon.says("leaves new vCPUs offline");
+    daemon.eventually("the range has the gap", |state| {
+        state["vms"][0]["ranges"][0]["gap"]["code"] == "offline_vcpus"
+    });
+    let commands = [
+        "doctor 101",
+        "status",
+        "explain 101",
+        "manage 101",
+        "prepare 101",
+    ];
+    let screens = commands.map(|words| node.agent(words.split(' ')).stdout);
+    assert!(
+        screens[0].contains("--cpu-method cpulimit"),
+        "{}",
+        screens[0]
+    );
+    let state = daemon
+        .state()
+        .unwrap()
+        .to_string()
+        .replace("needs_udev_rule", "");
+    for screen in screens.into_iter().chain([state, log_of(&node, daemon)]) {
+        assert!(
+            !screen.contains("udev") && !screen.contains("qemu-guest-agent"),
+            "{screen}"
+        );
+    }
 }

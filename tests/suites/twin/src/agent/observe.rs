@@ -477,5 +477,7 @@ pub(super) fn vm_readings(world: &World<'_>, id: u32) -> VmReadings {
         answers,
         vcpus: qemu.map(|qemu| qemu.vcpus),
         deflates_on_oom: qemu.is_some_and(|qemu| qemu.deflates_on_oom),
+        may_be_booting: false,
+        offline: None,
     }
 }
