@@ -1,6 +1,7 @@
 //! The configuration that the agent leaves must also be right after a power cycle, and together with pending values.
 
 use serde_json::json;
+use vm_autoscale_pve::config_file::ConfigLines;
 
 use crate::containers::memory;
 use crate::half_done::{first_outcome, scale};
@@ -54,13 +55,16 @@ fn new_dimms_do_not_switch_auto_ballooning_on() {
 
 #[test]
 fn a_release_warns_of_auto_ballooning_only_if_it_restores_the_balloon() {
-    for (pending, warns) in [("", true), ("\n[PENDING]\nballoon: 0\n", false)] {
+    for (pending, warns) in [(None, true), (Some("0"), false)] {
         let node = Node::with([Vm::new(101).memory(4096).balloon(4096)]);
         scale(&node, 101, "memory", "{min: 6GiB, max: 6GiB}");
         let file = "etc/pve/nodes/pve1/qemu-server/101.conf";
-        node.write(file, &(node.conf(101) + pending));
+        let mut lines = ConfigLines::new(&node.conf(101));
+        lines.set_pending("balloon", pending);
+        node.write(file, &lines.text());
         let run = node.agent(["release", "101", "--offline"]);
-        assert_eq!(node.conf(101).contains("\nballoon: 4096\n"), warns);
+        let lines = ConfigLines::new(&node.conf(101));
+        assert_eq!(lines.active("balloon"), warns.then_some("4096"));
         let has_warned = run.stdout.contains("balloon is now below memory");
         assert_eq!(has_warned, warns, "{run:?}");
     }
