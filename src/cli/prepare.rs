@@ -38,8 +38,7 @@ use vm_autoscale_record::logging;
 /// virtio-scsi-single, set the disk option queues). The VM cannot migrate to a new node with fewer CPUs than its new cores.
 ///
 /// Side effects for memory with virtio-mem, the default for Linux: the device is in args, so only root can change it, Terraform needs
-/// the lines of --terraform, and a move to another cluster needs --undo first. A snapshot with RAM or a hibernation can fail while the VM is grown,
-/// and then blocks all snapshots until a power cycle.
+/// the lines of --terraform, and a move to another cluster needs --undo first. Take a snapshot with RAM or hibernate the grown VM only while the agent runs.
 ///
 /// Side effects of a memory ceiling (memory.method: balloon): at boot, the guest sees all of the higher memory until its balloon has filled, and a tmpfs or a
 /// program can size itself by that. The guest's kernel uses 2 % of the added memory. Hibernation and snapshots with RAM allocate

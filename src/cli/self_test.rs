@@ -21,6 +21,7 @@ pub(super) fn run(is_confirmed: bool, layout: &Layout, format: OutputFormat) -> 
         layout,
         node: &vm_autoscale_pve::node_name(layout)?,
         settings: &read_active_settings(layout)?,
+        has_daemon: state.is_some(),
         free_in_daemon: state.and_then(|state| Some(state.host.capacity?.can_start)),
         is_interrupted: &is_interrupted,
         announce: |step| print_stderr(format_args!("{step} ...")),
@@ -52,8 +53,8 @@ fn text(report: &SelfTestReport, worst: Option<StepResult>) -> String {
         None => {
             return format!(
                 "The self-test creates a VM with {MEMORY} of memory, without disk or network, and runs it {kvm}. It reclaims \
-                 and returns memory, adds and removes a vCPU, and then removes the VM, also after Ctrl-C. It changes no \
-                 other guest.\nNothing was changed. To run the test:\n  vm-autoscale doctor --self-test --yes\n"
+                 and returns memory, takes a snapshot with RAM on the storage `local`, adds and removes a vCPU, and then removes the VM, \
+                 also after Ctrl-C. It changes no other guest.\nNothing was changed. To run the test:\n  vm-autoscale doctor --self-test --yes\n"
             );
         }
     };

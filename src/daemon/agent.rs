@@ -20,7 +20,7 @@ use super::startup::{from_disk, name_of_node};
 use super::weekly::WeeklySummary;
 use super::{DaemonError, Options};
 use crate::commands::{self, Activity, Daemon, Queue};
-use vm_autoscale_act::{Executor, ExecutorUpdate};
+use vm_autoscale_act::{Executor, ExecutorUpdate, SaveGuard};
 use vm_autoscale_cluster::{AgentReport, AppliedChange};
 use vm_autoscale_decide as decide;
 use vm_autoscale_host::clock;
@@ -66,6 +66,19 @@ impl Process {
     }
 }
 
+fn guard_saves(process: &Process) -> Option<SaveGuard> {
+    let Process { layout, node, .. } = process;
+    let started = process.writes().then(|| SaveGuard::start(layout, node))?;
+    let warn = |why: &std::io::Error| {
+        tracing::warn!(
+            "cannot watch {}: {why}; a snapshot with RAM of a grown VM can fail and block later snapshots; raise \
+             fs.inotify.max_user_instances if that is the cause, and restart the agent",
+            layout.vm_locks().display()
+        );
+    };
+    started.inspect_err(warn).ok()
+}
+
 /// The state that the agent keeps between ticks.
 pub(super) struct Agent {
     pub(super) process: Process,
@@ -79,6 +92,8 @@ pub(super) struct Agent {
     weekly: WeeklySummary,
     failover: FailoverWatch,
     huge_pages: HugePages,
+    /// `None` in a dry run and for a single decision.
+    save_guard: Option<SaveGuard>,
 }
 
 impl Agent {
@@ -125,6 +140,7 @@ impl Agent {
             services: Services::new(&process.layout),
             weekly: WeeklySummary::default(),
             huge_pages: HugePages::default(),
+            save_guard: None,
             process,
             config,
             learning,
@@ -134,6 +150,7 @@ impl Agent {
 
     /// Reads the node and its VMs for the first time, and opens the sockets.
     pub(super) async fn start(&mut self) -> Result<(), DaemonError> {
+        self.save_guard = guard_saves(&self.process);
         self.recover().await;
         if self.process.writes() {
             let Process { layout, node, .. } = &self.process;
@@ -551,6 +568,9 @@ impl Agent {
         if self.process.writes() {
             let report = self.own_report();
             self.inputs.cluster.stop(report).await;
+        }
+        if let Some(guard) = self.save_guard.take() {
+            guard.stop().await;
         }
         let why = why.to_owned();
         self.record_event(None, EventKind::Stopped { why });

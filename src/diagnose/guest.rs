@@ -249,8 +249,7 @@ pub(super) async fn examine(
     let mut attention = warnings(&found, &scaling, &ranges, needs_advice);
     attention.extend(settings.ignored_tag(&candidate).map(|why| why.to_string()));
     attention.extend(state.and_then(|state| small_cache(state, vm)));
-    attention
-        .extend(saved_state::warnings(layout, &found, text.as_deref().unwrap_or_default()).await);
+    attention.extend(saved_state::warning(layout, &found).await);
     attention.extend(state.and_then(|state| state.vm(vm)?.pending_below_need()));
     let guest = GuestState {
         // An unmanaged guest is examined only on request, and then gets the same checks.

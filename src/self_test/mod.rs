@@ -1,7 +1,8 @@
 //! `doctor --self-test`: scales a throwaway VM with the agent's own code, and checks each result inside the guest.
 //!
 //! The VM boots the node's kernel with this program as its only process: [`initramfs`] packs it, and [`guest`] runs in
-//! it. [`vm`] creates, recognises and removes the VM. The daemon takes no part, so the test also works without it.
+//! it. [`vm`] creates, recognises and removes the VM. The test also works without the daemon, which takes part
+//! only in the snapshot.
 
 pub(crate) mod guest;
 mod initramfs;
@@ -14,6 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use nix::sys::statvfs::statvfs;
 use serde::Serialize;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::UnixStream;
@@ -23,7 +25,7 @@ use crate::commands::account_without_daemon;
 use guest::GuestState;
 use vm::TestVms;
 pub(crate) use vm::{MEMORY, leftover_warnings};
-use vm_autoscale_act::Executor;
+use vm_autoscale_act::{Executor, SaveGuard};
 use vm_autoscale_decide::failover::BALLOON_FREES;
 use vm_autoscale_host::file::read_text;
 use vm_autoscale_host::paths::Layout;
@@ -37,6 +39,8 @@ const NEEDED: Mib = Mib(MEMORY.0 + 256);
 const RECLAIMED: Mib = Mib(512);
 /// The memory that the test plugs through virtio-mem. The guest does not touch it.
 const PLUGGED: Mib = Mib(512);
+/// The free space that the snapshot needs on the storage `local`. It writes a quarter of that.
+const SNAPSHOT_SPACE: Mib = Mib(4096);
 /// The time limit for the boot, which is slow without KVM.
 const BOOTS_WITHIN: Duration = Duration::from_secs(300);
 /// The time limit for the guest to show a change that QEMU has accepted.
@@ -85,6 +89,8 @@ pub(crate) struct SelfTest<'a> {
     pub(crate) settings: &'a Settings,
     /// The free memory by the daemon's account, which includes `make-room`. `None` without a daemon.
     pub(crate) free_in_daemon: Option<Mib>,
+    /// Whether the daemon runs, and so enlarges the volume of the snapshot.
+    pub(crate) has_daemon: bool,
     /// Set by a signal. A running `qm` is awaited, because killing it can leave a locked VM behind.
     pub(crate) is_interrupted: &'a AtomicBool,
     /// Called with the name of each step that begins.
@@ -128,7 +134,7 @@ impl SelfTest<'_> {
             );
             self.begin("boot")?;
             vms.qm("start", vm, &[]).await?;
-            self.scale(vm).await
+            self.scale(&vms, vm).await
         };
         if let Err(why) = tested.await {
             self.end(StepResult::Fail, format!("{why:#}"));
@@ -175,7 +181,7 @@ impl SelfTest<'_> {
     }
 
     /// Changes the started VM. The vCPU comes last, because QEMU without KVM can crash after it has removed one.
-    async fn scale(&mut self, vm: VmId) -> Result<()> {
+    async fn scale(&mut self, vms: &TestVms<'_>, vm: VmId) -> Result<()> {
         self.report.qemu = qmp::query_version(&self.layout.qmp_socket(vm)).await.ok();
         let booted = self.await_guest(vm, BOOTS_WITHIN, |_| true).await?;
         self.end(StepResult::Pass, describe(booted));
@@ -210,8 +216,39 @@ impl SelfTest<'_> {
         ] {
             self.begin(name)?;
             self.change(vm, method, sizes, expected).await?;
+            if sizes == [all, more] {
+                self.begin("snapshot with RAM")?;
+                let (result, message) = self.snapshot(vms, vm).await?;
+                self.end(result, message);
+            }
         }
         Ok(())
+    }
+
+    /// Takes a snapshot of the grown VM. The guard refuses or cancels it unless it has enlarged the volume in time.
+    async fn snapshot(&self, vms: &TestVms<'_>, vm: VmId) -> Result<(StepResult, String)> {
+        // A VM without disks is saved to `local` (QemuConfig.pm: find_vmstate_storage).
+        let local = statvfs(&self.layout.root().join("var/lib/vz"));
+        let free = local.map(|it| Mib::from_bytes(it.blocks_available() * it.fragment_size()));
+        if free.is_ok_and(|free| free < SNAPSHOT_SPACE) {
+            let why = format!("skipped: the storage `local` has less than {SNAPSHOT_SPACE} free");
+            return Ok((StepResult::Warn, why));
+        }
+        if let Err(why) = qmp::save_status(&self.layout.qmp_socket(vm)).await {
+            return Ok((StepResult::Warn, format!("skipped: {why}")));
+        }
+        let guard = (!self.has_daemon).then(|| SaveGuard::start(self.layout, self.node));
+        let guard = guard.transpose().context("cannot watch the locks of VMs")?;
+        let taken = vms.snapshot(vm).await;
+        if let Some(guard) = guard {
+            guard.stop().await;
+        }
+        if self.has_daemon {
+            taken.map_err(|why| anyhow!("{why}; see `journalctl -u vm-autoscale VMID={vm}`"))?;
+        } else {
+            taken?;
+        }
+        Ok((StepResult::Pass, "the grown VM was saved".to_owned()))
     }
 
     /// Makes a change, and ends the step when the guest is as `expected`. Returns the time until then.

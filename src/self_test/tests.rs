@@ -28,6 +28,10 @@ fn only_an_unedited_vm_with_its_own_vmid_in_args_is_a_test_vm() {
             format!("{args}[PENDING]\nsata0: local:vm-999999-disk-0\n"),
             Origin::Edited,
         ),
+        (
+            format!("{args}parent: self-test\n[self-test]\n{args}snaptime: 1\nvmstate: local:a\n"),
+            Origin::SelfTest,
+        ),
         (format!("[snapshot]\n{args}"), Origin::Edited),
     ] {
         let vm = "999999".parse().unwrap();

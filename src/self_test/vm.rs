@@ -35,13 +35,16 @@ const OPTIONS: [(&str, &str); 8] = [
     ("vga", "none"),
 ];
 /// The other keys in the file of a test VM: those with computed values, and those that Proxmox VE adds.
-const OTHER_KEYS: &str = "args kvm memory boot lock meta smbios1 vmgenid [PENDING]";
+const OTHER_KEYS: &str = "args kvm memory boot lock meta smbios1 vmgenid [PENDING] \
+    parent snapstate snaptime vmstate runningcpu runningmachine running-nets-host-mtu";
+/// The name of the test's own snapshot. `qm destroy` removes its volume (QemuServer.pm: destroy_vm).
+const SNAPSHOT: &str = "self-test";
 
 /// What the configuration of a guest says about its origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
     SelfTest,
-    /// A test VM that has got other options or a snapshot.
+    /// A test VM that has got other options or another snapshot.
     Edited,
     Other,
 }
@@ -52,7 +55,10 @@ impl Origin {
         let is_expected = |line: &str| {
             let key = line.split(':').next().unwrap_or(line);
             let mut keys = OTHER_KEYS.split(' ').chain(OPTIONS.map(|(key, _)| key));
-            line.is_empty() || line.starts_with('#') || keys.any(|known| known == key)
+            line.is_empty()
+                || line.starts_with('#')
+                || line == format!("[{SNAPSHOT}]")
+                || keys.any(|known| known == key)
         };
         match config.lines().any(is_proof) {
             true if config.lines().all(is_expected) => Self::SelfTest,
@@ -209,14 +215,22 @@ impl<'a> TestVms<'a> {
         Ok(unmark()?)
     }
 
-    /// The command shares the lock, so no other self-test begins while the `qm` of a killed one is at work.
+    /// Takes a snapshot with RAM.
+    pub(super) async fn snapshot(&self, vm: VmId) -> Result<()> {
+        let words = [SNAPSHOT, "--vmstate=1"].map(str::to_owned);
+        self.run("snapshot", vm, &words).await
+    }
+
     pub(super) async fn qm(&self, verb: &str, vm: VmId, options: &[(&str, &str)]) -> Result<()> {
-        let mut args = vec![verb.to_owned(), vm.to_string()];
-        args.extend(
-            options
-                .iter()
-                .map(|(key, value)| format!("--{key}={value}")),
-        );
+        let words = options
+            .iter()
+            .map(|(key, value)| format!("--{key}={value}"));
+        self.run(verb, vm, &Vec::from_iter(words)).await
+    }
+
+    /// The command shares the lock, so no other self-test begins while the `qm` of a killed one is at work.
+    async fn run(&self, verb: &str, vm: VmId, words: &[String]) -> Result<()> {
+        let args = [&[verb.to_owned(), vm.to_string()], words].concat();
         let (qm, limit) = (self.layout.qm(), CommandLimits::default().change);
         let done = command::run_holding(
             &qm,

@@ -16,10 +16,12 @@ mod oom_scores;
 mod qemu;
 mod repair;
 mod restore;
+mod save_guard;
 mod setter;
 mod slots;
 
 pub use executor::{Executor, ExecutorUpdate, UpdatedFile};
 pub use methods::unplug_time;
+pub use save_guard::SaveGuard;
 pub use setter::SetError;
 pub use slots::Slot;

@@ -202,6 +202,11 @@ impl Layout {
     pub fn pvesh(&self) -> PathBuf {
         self.below_root("usr/bin/pvesh")
     }
+
+    /// The interpreter for the libraries of Proxmox VE.
+    pub fn perl(&self) -> PathBuf {
+        self.below_root("usr/bin/perl")
+    }
 }
 
 /// Paths of the agent.

@@ -39,6 +39,8 @@ pools! {
         CHANGE_PROCESSES: 48, 2;
         /// Reads the files of a VM before a visit to its guest agent, partly under the lock of the VM.
         GUEST_AGENTS: 4, 2;
+        /// Reads the configuration of a VM that may be about to be saved.
+        SAVES: 4, 10;
         /// Writes the OOM scores of guests. One thread keeps their order.
         OOM_SCORES: 1, 2;
         /// Sets and restores khugepaged. One thread keeps the order.

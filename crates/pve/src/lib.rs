@@ -36,6 +36,7 @@ pub mod qmp;
 pub mod rrd;
 pub mod ssh;
 pub mod start_rules;
+pub mod state_volume;
 mod trusted;
 pub mod virtio_mem;
 pub mod vmlist;

@@ -1,10 +1,11 @@
 //! Reports the end of each command of Proxmox VE that has locked a VM, long before the next tick would see its edit.
 
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
 
-use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent};
+use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -48,13 +49,23 @@ impl LockWatch {
     pub async fn released(&self) -> io::Result<BTreeSet<VmId>> {
         let read = |events: &Events| Ok(events.0.read_events()?);
         let events = self.0.async_io(Interest::READABLE, read).await?;
-        Ok(events.iter().filter_map(vm_of).collect())
+        let names = events.iter().filter_map(|event| event.name.as_deref());
+        Ok(names.filter_map(vm_of).collect())
+    }
+
+    /// The VMs whose lock was taken at any time since the boot.
+    ///
+    /// # Errors
+    /// The directory of the locks cannot be read.
+    pub fn used_before(layout: &Layout) -> io::Result<BTreeSet<VmId>> {
+        let files = std::fs::read_dir(layout.vm_locks())?.flatten();
+        Ok(files.filter_map(|file| vm_of(&file.file_name())).collect())
     }
 }
 
-fn vm_of(event: &InotifyEvent) -> Option<VmId> {
-    let name = event.name.as_ref()?.to_str()?;
-    name.strip_prefix("lock-")?
+fn vm_of(file: &OsStr) -> Option<VmId> {
+    file.to_str()?
+        .strip_prefix("lock-")?
         .strip_suffix(".conf")?
         .parse()
         .ok()

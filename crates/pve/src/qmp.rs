@@ -3,10 +3,12 @@
 //! busy. A slow QEMU gets the queries over several connections, and up to a second for each after it missed that twice.
 //!
 //! This module sets only the target of a balloon, the interval of its statistics, and the request of virtio-mem. All else is changed
-//! through `qm`.
+//! through `qm`. Only a [`HeldMonitor`] stays longer, and can end a save.
 
 mod answers;
 mod connection;
+mod plug_limit;
+mod save;
 mod session;
 mod single;
 
@@ -20,10 +22,12 @@ pub use answers::{
     Answers, AtRest, Balloon, CutOff, GuestStats, MemorySize, QueryResult, Questions, Status, Vcpu,
 };
 use connection::Connection;
+pub use plug_limit::PlugLimit;
+pub use save::{HeldMonitor, Place, SaveStatus};
 pub use session::collect_late_answers;
 pub use single::{
-    has_failed_save, query_allocated, query_balloon, query_memory, query_status, query_vcpus,
-    query_version, replace_request, set_size,
+    query_allocated, query_balloon, query_memory, query_status, query_vcpus, query_version,
+    replace_request, save_status, set_size,
 };
 
 /// The usual time limit of one connection to the monitor. Measured on small shared machines: a whole visit takes 1.5 to

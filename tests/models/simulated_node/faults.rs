@@ -50,6 +50,8 @@ pub(crate) enum Point {
     Unrecorded,
     /// Half of the vCPUs or DIMMs are plugged or unplugged.
     HalfPlugged,
+    /// The volume for a save is allocated, and the VM's lock file is released.
+    Allocated,
     /// All changes are made, but the command has not ended.
     End,
 }

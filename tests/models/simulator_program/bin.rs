@@ -121,6 +121,7 @@ fn main() -> ExitCode {
         Some("qm") => as_command("qm", &called_as, tools::qm_main),
         Some("pct") => as_command("pct", &called_as, tools::pct_main),
         Some("pvesh") => as_command("pvesh", &called_as, tools::pvesh_main),
+        Some("perl") => as_command("perl", &called_as, tools::perl_main),
         // The agent starts its own program as /proc/self/exe.
         Some("vm-autoscale" | "exe") => as_agent(&called_as),
         Some("load") => ended(in_shell(&called_as, demo::load)),

@@ -49,6 +49,7 @@ mod prometheus;
 mod random;
 mod report;
 mod restraint;
+mod saves;
 mod self_test;
 mod server;
 mod sessions;

@@ -38,6 +38,7 @@ fn assert_clean(node: &Node) {
     assert!(!exists(node, VM) && node.running_vm(VM).is_none());
     for file in [
         "run/vm-autoscale/self-test.cpio",
+        "var/lib/vz/images/999999/vm-999999-state-self-test.raw",
         "etc/pve/vm-autoscale/released/999999.json",
         "etc/pve/vm-autoscale/vms/999999.json",
     ] {
@@ -97,6 +98,7 @@ fn a_change_counts_only_if_the_guest_sees_it() {
     // The program in the test VM brings new vCPUs online.
     node.behave(VM, |guest| guest.onlines_vcpus = true);
     node.write("dev/kvm", "");
+    node.faults("- {command: qm, args: snapshot, at: allocated, do: delay, seconds: 2}");
     let mut test = booting(&node);
     assert!(node.conf(VM).contains("kvm: 1\n"));
     // The guest keeps the second CPU.
@@ -119,6 +121,12 @@ fn a_change_counts_only_if_the_guest_sees_it() {
         });
     }
     test.says("PASS plug memory: the guest sees 1 CPU and 1.44 GiB");
+    test.says("PASS snapshot with RAM");
+    let enlarged = node.commands().into_iter().find(|argv| argv[0] == "perl");
+    assert_eq!(
+        enlarged.unwrap().pop(),
+        Some(((3 * 1536 + 500_u64) << 20).to_string())
+    );
     test.says("PASS add a vCPU: the guest sees 2 CPUs and 960 MiB");
     test.says("FAIL remove a vCPU: the VM has stopped; the guest sees 2 CPUs");
     assert_clean(&node);

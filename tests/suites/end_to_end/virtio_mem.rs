@@ -1,7 +1,6 @@
 //! virtio-mem on bad days, with other guests than the stock one, and beside the ceiling.
 
 use nix::sys::signal::Signal;
-use serde_json::json;
 use vm_autoscale_model::Mib;
 use vm_autoscale_pve::VmConfig;
 use vm_autoscale_pve::virtio_mem::{Device, USUAL_ADDRESS_BITS};
@@ -360,23 +359,4 @@ fn the_default_waits_for_older_agents() {
         assert!(done.contains(price), "{done}");
     }
     assert!(next(&node, "args").unwrap().starts_with("-m maxmem=128G "));
-}
-
-#[test]
-fn doctor_names_the_way_out_of_a_failed_snapshot() {
-    let (node, _daemon) = grown(
-        stock().section("[before]\nmemory: 4096\nvmstate: local:vm-101-state-before\n"),
-        9500.0,
-    );
-    assert!(
-        node.agent(["doctor", "101"])
-            .stdout
-            .contains("the VM has snapshots with RAM")
-    );
-    node.monitor(101).get("savevm-start", json!({}));
-    let found = node.agent(["doctor", "101"]).stdout;
-    assert!(
-        found.contains("hibernation has failed") && found.contains("qm reboot 101"),
-        "{found}"
-    );
 }

@@ -7,8 +7,7 @@ use crate::PlugFault;
 /// The disadvantages of the device (API2/Qemu.pm: check_vm_modify_config_perm; QemuConfig.pm: __snapshot_save_vmstate).
 pub const VIRTIO_MEM_COSTS: [&str; 2] = [
     "only root can change `args`, Terraform needs the lines of `vm-autoscale prepare --terraform`, and a move to another cluster needs `vm-autoscale prepare --undo` first",
-    "a snapshot with RAM or a hibernation can fail while the VM is grown, and then blocks all snapshots until a power cycle; if you \
-     need them, set `memory.method: balloon`",
+    "take a snapshot with RAM or hibernate the grown VM only while the agent runs",
 ];
 
 impl fmt::Display for PlugFault {

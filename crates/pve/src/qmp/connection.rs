@@ -19,7 +19,7 @@ pub(super) const LATE: &str = "no answer in time";
 
 /// A connection with a deadline. After the deadline or a connection error, all further queries fail.
 pub(super) struct Connection<'a> {
-    socket: &'a Path,
+    pub(super) socket: &'a Path,
     limit: Duration,
     deadline: Instant,
     /// The open session, or the reason why it was closed.
@@ -30,10 +30,7 @@ impl<'a> Connection<'a> {
     /// Connects to `socket` and waits for the greeting. The connection can be used until `limit` from now.
     pub(super) async fn open(socket: &'a Path, limit: Duration) -> Result<Self, QmpError> {
         let deadline = Instant::now() + limit;
-        let busy = || QmpError::Busy {
-            socket: socket.to_owned(),
-            limit,
-        };
+        let busy = || busy(socket, limit);
         let connected = timeout_at(deadline, UnixStream::connect(socket)).await;
         let stream = connected
             .map_err(|_| busy())?
@@ -45,10 +42,20 @@ impl<'a> Connection<'a> {
                     error,
                 },
             })?;
+        Self::over(stream, socket, limit).await
+    }
+
+    /// As [`Self::open`], with a `stream` that is already connected to `socket`.
+    pub(super) async fn over(
+        stream: UnixStream,
+        socket: &'a Path,
+        limit: Duration,
+    ) -> Result<Self, QmpError> {
+        let deadline = Instant::now() + limit;
         let mut session = Session::new(stream);
         let greeted = timeout_at(deadline, session.greet()).await;
         greeted
-            .map_err(|_| busy())?
+            .map_err(|_| busy(socket, limit))?
             .map_err(|why| QmpError::Protocol {
                 socket: socket.to_owned(),
                 why,
@@ -69,7 +76,7 @@ impl<'a> Connection<'a> {
     /// Replaces this connection if more than half of its time has passed. Another client can change the VM in between.
     ///
     /// A query that has timed out is not repeated, because QEMU still works on it.
-    async fn renew_if_slow(&mut self) {
+    pub(super) async fn renew_if_slow(&mut self) {
         if self.session.is_ok() && Instant::now() + self.limit / 2 > self.deadline {
             // QEMU greets the new connection only after the old one is closed.
             self.session = Err(LATE.to_owned());
@@ -107,5 +114,12 @@ impl<'a> Connection<'a> {
             self.session = Err(why.clone());
         }
         answer
+    }
+}
+
+fn busy(socket: &Path, limit: Duration) -> QmpError {
+    QmpError::Busy {
+        socket: socket.to_owned(),
+        limit,
     }
 }

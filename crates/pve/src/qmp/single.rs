@@ -16,7 +16,7 @@ use super::answers::{
 };
 use super::connection::Connection;
 use super::session::Refusal;
-use super::until_whole;
+use super::{PlugLimit, SaveStatus, until_whole};
 
 /// The vCPUs of the QEMU at `socket`.
 ///
@@ -81,14 +81,12 @@ pub async fn query_allocated(socket: &Path) -> QueryResult<Option<Mib>> {
     until_whole(visit, Result::is_ok).await
 }
 
-/// Whether a snapshot with RAM or a hibernation has failed in the QEMU at `socket`. It then refuses all further ones (pve-qemu:
-/// savevm-async.c: qmp_savevm_start).
+/// The progress of a snapshot or a hibernation in the QEMU at `socket`.
 ///
 /// # Errors
 /// As [`query_vcpus`]. Only the QEMU of Proxmox VE has this query.
-pub async fn has_failed_save(socket: &Path) -> QueryResult<bool> {
-    let answer: serde_json::Value = parse_answer(query(socket, "query-savevm").await)?;
-    Ok(answer["status"] == "failed")
+pub async fn save_status(socket: &Path) -> QueryResult<SaveStatus> {
+    parse_answer(query(socket, "query-savevm").await)
 }
 
 /// Leads the guest of the QEMU at `socket` towards `size`, unless the memory that it has is outside of `expected`. Returns that memory.
@@ -154,11 +152,13 @@ async fn query_device(connection: &mut Connection<'_>) -> QueryResult<Option<Vir
 }
 
 async fn request(connection: &mut Connection<'_>, size: Mib) -> QueryResult<()> {
+    connection.renew_if_slow().await;
+    let size = PlugLimit::apply(connection.socket, size);
     let (id, bytes) = (crate::virtio_mem::ID, size.bytes());
     let arguments = format!(
         r#"{{"path":"/machine/peripheral/{id}","property":"requested-size","value":{bytes}}}"#
     );
-    parse_answer::<IgnoredAny>(connection.next_query("qom-set", Some(&arguments)).await).map(drop)
+    parse_answer::<IgnoredAny>(connection.query("qom-set", Some(&arguments)).await).map(drop)
 }
 
 async fn open(socket: &Path, limit: Duration) -> QueryResult<Connection<'_>> {

@@ -98,6 +98,7 @@ impl Layout {
         relink(&self.root.join("usr/sbin/qm"), binary)?;
         relink(&self.root.join("usr/sbin/pct"), binary)?;
         relink(&self.root.join("usr/bin/pvesh"), binary)?;
+        relink(&self.root.join("usr/bin/perl"), binary)?;
         // The notification system keeps each mail in one file.
         let forwarder = self.path("usr/libexec/proxmox-mail-forward");
         let script = format!("#!/bin/sh\nexec /bin/cat >>\"${{0%/*}}/../../{STATE_DIR}/mail\"\n");

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
 
+use super::monitor::save::Save;
 use super::virtio_mem::VirtioMem;
 
 /// A mebibyte.
@@ -196,8 +197,8 @@ pub(crate) struct Machine {
     pub(crate) balloon: Option<Balloon>,
     /// The virtio-mem device, if `args` has one.
     pub(crate) virtio_mem: Option<VirtioMem>,
-    /// Whether a saved state has not fitted its volume.
-    pub(crate) has_failed_save: bool,
+    /// The last snapshot or hibernation.
+    pub(crate) save: Save,
     /// Whether the guest runs.
     pub(crate) running: bool,
     /// Whether QEMU was started with `-S`, and the guest has never run.
@@ -217,6 +218,7 @@ impl Machine {
             (Some(_), _, _) => "inmigrate",
             (None, true, _) => "running",
             (None, false, true) => "prelaunch",
+            (None, false, false) if self.save == (Save::Completed { resumes: true }) => "save-vm",
             (None, false, false) => "paused",
         }
     }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use anyhow::{Result, ensure};
 
 use super::machine::{Balloon, Config, MIB, Machine};
+use super::monitor::save::Save;
 use super::virtio_mem::VirtioMem;
 
 #[cfg(test)]
@@ -99,7 +100,7 @@ impl Machine {
             backends: BTreeMap::new(),
             balloon: None,
             virtio_mem: None,
-            has_failed_save: false,
+            save: Save::Done,
             running: true,
             prelaunch: false,
             incoming: None,

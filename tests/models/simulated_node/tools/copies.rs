@@ -1,5 +1,5 @@
-//! `qm snapshot`, `rollback`, `clone` and `template`: their effects on configuration files. A simulated VM has no disks,
-//! and a snapshot has no memory state.
+//! `qm snapshot`, `rollback`, `clone` and `template`: their effects on configuration files. A simulated VM has no disks.
+//! [`saves`] has the snapshots with RAM.
 //!
 //! Source: `pve-guest-common: src/PVE/AbstractConfig.pm: snapshot_create, snapshot_rollback`; `qemu-server:
 //! src/PVE/QemuConfig.pm: __snapshot_rollback_hook`, `API2/Qemu.pm: clone_vm`.
@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 use super::failure::{Done, Failure};
 use super::options::{self, Parsed, Spec, Takes, spec};
 use super::power;
+use super::saves;
 use super::session::Session;
 use super::store;
 use super::update::check_config_lock;
@@ -19,9 +20,12 @@ const NOT_IN_SNAPSHOTS: [&str; 5] = ["description", "lock", "snapstate", "snapti
 
 /// Saves the active options under a name.
 pub(crate) fn snapshot(session: &Session, args: &[String]) -> Done<u8> {
-    let specs = [spec("description", Takes::Value)];
+    let specs = [
+        spec("description", Takes::Value),
+        spec("vmstate", Takes::Flag),
+    ];
     let (vmid, name, mut parsed) = parse(session, &specs, args)?;
-    let _lock = store::lock(session, vmid)?;
+    let lock = store::lock(session, vmid)?;
     let mut config = unlocked(session, vmid)?;
     if config.snapshots.contains_key(&name) {
         let why = format!("snapshot name '{name}' already used");
@@ -30,6 +34,9 @@ pub(crate) fn snapshot(session: &Session, args: &[String]) -> Done<u8> {
     let mut saved = passed_on(&config.active);
     saved.insert("snaptime".to_owned(), since_1970().as_secs().to_string());
     saved.extend(notes(parsed.take("description")));
+    if parsed.take_flag("vmstate") && store::running_pid(session, vmid).is_some() {
+        return saves::snapshot(session, (vmid, lock), config, (name, saved)).map(|()| 0);
+    }
     config.snapshots.insert(name.clone(), saved);
     config.active.insert("parent".to_owned(), name);
     store::write(session, vmid, &config).map(|()| 0)

@@ -25,6 +25,7 @@ mod pvesh;
 mod qm;
 mod resources;
 mod rrd;
+mod saves;
 pub(crate) mod services;
 mod session;
 mod status;
@@ -56,6 +57,11 @@ pub fn pct_main(root: PathBuf, args: Vec<String>) -> ExitCode {
 /// Runs `pvesh ARGS` on the node under `root`.
 pub fn pvesh_main(root: PathBuf, args: Vec<String>) -> ExitCode {
     run(root, "pvesh", args, pvesh::run)
+}
+
+/// Runs `perl ARGS` on the node under `root`.
+pub fn perl_main(root: PathBuf, args: Vec<String>) -> ExitCode {
+    run(root, "perl", args, saves::perl)
 }
 
 fn run(

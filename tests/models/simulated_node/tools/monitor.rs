@@ -60,7 +60,13 @@ impl<'a> Monitor<'a> {
         .map(|_| ())
     }
 
-    fn command_within(&self, seconds: f64, execute: &str, arguments: Value) -> Done<Value> {
+    /// Runs one command with a timeout of `seconds`.
+    pub(crate) fn command_within(
+        &self,
+        seconds: f64,
+        execute: &str,
+        arguments: Value,
+    ) -> Done<Value> {
         if store::running_pid(self.session, self.vmid).is_none() {
             return Err(Failure::died(format!("VM {} not running", self.vmid)));
         }

@@ -131,14 +131,19 @@ fn stop(session: &Session, vmid: u32, config: &VmConfig, skiplock: bool) -> Done
         check_config_lock(config)?;
     }
     hookscript::notify(session, (vmid, config), "pre-stop");
-    notify_node(session, vmid, "stop")?;
-    wait_until(session, || store::running_pid(session, vmid).is_none())
-        .map_err(|()| Failure::died("VM quit/powerdown failed - got timeout"))?;
+    end_qemu(session, vmid)?;
     // After the end of QEMU, Proxmox VE cleans up and applies the pending changes.
     let (mut config, _) = store::load(session, vmid)?;
     apply_pending_cold(session, vmid, &mut config)?;
     hookscript::notify(session, (vmid, &config), "post-stop");
     Ok(())
+}
+
+/// Ends the QEMU of a running VM.
+pub(super) fn end_qemu(session: &Session, vmid: u32) -> Done<()> {
+    notify_node(session, vmid, "stop")?;
+    wait_until(session, || store::running_pid(session, vmid).is_none())
+        .map_err(|()| Failure::died("VM quit/powerdown failed - got timeout"))
 }
 
 fn resume(session: &Session, vmid: u32, config: &VmConfig, skiplock: bool) -> Done<()> {

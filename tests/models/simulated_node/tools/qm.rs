@@ -9,6 +9,7 @@ use super::failure::{DIE, Done, EARLY, Failure};
 use super::options::{self, Parsed, Spec, Takes, spec};
 use super::output;
 use super::power;
+use super::saves;
 use super::session::Session;
 use super::status;
 use super::store;
@@ -157,7 +158,11 @@ fn destroy(session: &Session, args: &[String]) -> Done<u8> {
             "VM {vmid} is running - destroy failed"
         )));
     }
-    check_config_lock(&store::load(session, vmid)?.0)?;
+    let (config, _) = store::load(session, vmid)?;
+    check_config_lock(&config)?;
+    for volume in config.snapshots.values().filter_map(|it| it.get("vmstate")) {
+        saves::free(session, volume);
+    }
     let file = session.path(format!("etc/pve/local/qemu-server/{vmid}.conf"));
     std::fs::remove_file(file).map_err(|error| Failure::died(store::system_text(&error)))?;
     Ok(0)
@@ -315,11 +320,19 @@ fn change_power(session: &Session, name: &str, args: &[String]) -> Done<u8> {
         spec("skiplock", Takes::Flag),
         spec("timeout", Takes::Value),
         spec("forceStop", Takes::Flag),
+        spec("todisk", Takes::Flag),
     ];
     let (vmid, mut parsed) = parse_vm(session, &specs, args)?;
     let skiplock = parsed.take_flag("skiplock");
     power::check(session, name, vmid)?;
-    match session.worker(|| power::change(session, name, vmid, skiplock))? {
+    let work = || {
+        if name == "suspend" && parsed.take_flag("todisk") {
+            saves::hibernate(session, vmid)
+        } else {
+            power::change(session, name, vmid, skiplock)
+        }
+    };
+    match session.worker(work)? {
         Ok(()) => Ok(0),
         Err(last_words) => {
             session.warn(&format!("{last_words}\n"));

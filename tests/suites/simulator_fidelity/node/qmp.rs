@@ -153,3 +153,24 @@ fn the_answer_for_a_client_that_has_left_goes_to_the_waiting_one() {
     let late: Value = serde_json::from_str(&after_greeting).unwrap();
     assert_eq!(late, json!({"return": {}, "id": 7}));
 }
+
+#[test]
+fn a_save_without_a_volume_makes_qemu_refuse_the_next_as_recorded() {
+    let node = Node::with([recorded_vm()]);
+    let mut monitor = node.monitor(101);
+    let recorded = include_str!("../../../data/recordings/savevm.txt");
+    let (recorded, _) = recorded.split_once("# a cancelled save").unwrap();
+    let lines = |mark| {
+        let lines = recorded.lines().filter_map(move |it| it.strip_prefix(mark));
+        lines.map(|json| serde_json::from_str::<Value>(json).unwrap())
+    };
+    for (request, expected) in lines("> ").zip(lines("< ")) {
+        let arguments = request.get("arguments").cloned().unwrap_or(json!({}));
+        let command = request["execute"].as_str().unwrap();
+        let reply = monitor.ask(command, arguments).unwrap();
+        assert_eq!(shape(&reply), shape(&expected), "{request}");
+        for part in ["/error", "/return/status"] {
+            assert_eq!(reply.pointer(part), expected.pointer(part), "{request}");
+        }
+    }
+}

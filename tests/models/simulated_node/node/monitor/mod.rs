@@ -4,10 +4,11 @@
 mod devices;
 mod human;
 mod query;
+pub(crate) mod save;
 
 use serde_json::{Value, json};
 
-use super::machine::{Balloon, MIB, Machine};
+use super::machine::{Balloon, Machine};
 use super::scenario::Statistics;
 use super::virtio_mem::{BLOCK, VirtioMem};
 use super::vm::Vm;
@@ -76,9 +77,11 @@ pub(crate) fn execute(vm: &mut Vm, command: &str, arguments: &Value, now: f64) -
         "query-balloon" => query_balloon(&vm.machine),
         "query-blockstats" => Ok(query_blockstats(vm.guest.bytes_read(), vm.guest.reads())),
         "query-proxmox-support" => Ok(query_proxmox_support()),
-        "savevm-start" => save_state(vm),
-        "query-savevm" if vm.machine.has_failed_save => Ok(json!({"status": "failed"})),
-        "query-savevm" => Ok(json!({})),
+        "query-migrate-capabilities" => Ok(json!([])),
+        "migrate-set-capabilities" => Ok(json!({})),
+        "savevm-start" => save::start(vm, arguments, now),
+        "query-savevm" => Ok(save::query(vm, now)),
+        "savevm-end" => save::end(vm, now),
         "balloon" => set_balloon(&mut vm.machine, arguments),
         "object-add" => object_add(&mut vm.machine, arguments),
         "object-del" => object_del(&mut vm.machine, arguments),
@@ -187,16 +190,6 @@ fn qom_set(vm: &mut Vm, arguments: &Value) -> Reply {
         return Err(no_property(&property));
     }
     balloon.polling_s = integer(arguments, "value")?;
-    Ok(json!({}))
-}
-
-/// Saves the guest at once, to a volume of twice its `memory` and 500 MiB (QemuConfig.pm: __snapshot_save_vmstate).
-fn save_state(vm: &mut Vm) -> Reply {
-    if vm.machine.has_failed_save {
-        return Err(Failure::generic("VM snapshot already started"));
-    }
-    let volume = 2 * vm.machine.ram() / MIB + 500;
-    vm.machine.has_failed_save = vm.guest.memory(&vm.machine).resident > volume as f64;
     Ok(json!({}))
 }
 
