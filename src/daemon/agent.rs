@@ -68,7 +68,9 @@ impl Process {
 
 fn guard_saves(process: &Process) -> Option<SaveGuard> {
     let Process { layout, node, .. } = process;
-    let started = process.writes().then(|| SaveGuard::start(layout, node))?;
+    let started = process
+        .writes()
+        .then(|| SaveGuard::start(layout, node, None))?;
     let warn = |why: &std::io::Error| {
         tracing::warn!(
             "cannot watch {}: {why}; a snapshot with RAM of a grown VM can fail and block later snapshots; raise \

@@ -237,7 +237,7 @@ impl SelfTest<'_> {
         if let Err(why) = qmp::save_status(&self.layout.qmp_socket(vm)).await {
             return Ok((StepResult::Warn, format!("skipped: {why}")));
         }
-        let guard = (!self.has_daemon).then(|| SaveGuard::start(self.layout, self.node));
+        let guard = (!self.has_daemon).then(|| SaveGuard::start(self.layout, self.node, Some(vm)));
         let guard = guard.transpose().context("cannot watch the locks of VMs")?;
         let taken = vms.snapshot(vm).await;
         if let Some(guard) = guard {

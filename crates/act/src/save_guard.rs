@@ -35,7 +35,7 @@ const STOPS_WITHIN: Duration = Duration::from_secs(5);
 /// and QEMU plugs nothing during a save (hw/virtio/virtio-mem.c: virtio_mem_is_busy).
 const LIMITED_AT_MOST: Duration = Duration::from_secs(600);
 
-/// The guard for all VMs of a node.
+/// The guard for the VMs of a node.
 #[derive(Debug)]
 pub struct SaveGuard {
     task: JoinHandle<()>,
@@ -46,22 +46,24 @@ pub struct SaveGuard {
 struct Node {
     layout: Layout,
     name: NodeName,
+    only: Option<VmId>,
     /// Each held monitor has a read lock.
     holds: RwLock<()>,
 }
 
 impl SaveGuard {
-    /// Starts the guard in the current runtime.
+    /// Starts the guard in the current runtime, for all VMs or for `only` one.
     ///
     /// # Errors
     /// The lock files cannot be watched.
-    pub fn start(layout: &Layout, name: &NodeName) -> io::Result<Self> {
+    pub fn start(layout: &Layout, name: &NodeName, only: Option<VmId>) -> io::Result<Self> {
         let locks = LockWatch::new(layout)?;
         // A task can have released its lock just before, or while a killed agent held its monitor.
         let missed = LockWatch::used_before(layout)?;
         let node = Arc::new(Node {
             layout: layout.clone(),
             name: name.clone(),
+            only,
             holds: RwLock::default(),
         });
         let task = tokio::spawn(dispatch(locks, missed, Arc::clone(&node)));
@@ -81,7 +83,10 @@ async fn dispatch(locks: LockWatch, missed: BTreeSet<VmId>, node: Arc<Node>) {
     let mut tell = |vms: BTreeSet<VmId>, reads_first| {
         while tasks.try_join_next().is_some() {}
         senders.retain(|_, sender| !sender.is_closed());
-        for vm in vms {
+        for vm in vms
+            .into_iter()
+            .filter(|vm| node.only.is_none_or(|only| only == *vm))
+        {
             let sender = senders.entry(vm).or_insert_with(|| {
                 let (sender, releases) = mpsc::channel(1);
                 tasks.spawn(VmGuard::new(Arc::clone(&node), vm, reads_first).run(releases));

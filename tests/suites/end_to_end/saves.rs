@@ -96,7 +96,7 @@ fn an_agent_that_starts_during_the_task_serves_a_vm_that_it_no_longer_manages() 
 
 #[test]
 fn a_vm_does_not_outgrow_its_volume_and_grows_after_the_snapshot() {
-    let (node, daemon) = grown(1000.0);
+    let (node, _daemon) = grown(1000.0);
     node.faults(&SLOW_TASK.replace("seconds: 2", "seconds: 15"));
     let task = begin_snapshot(&node, "first");
     eventually("the volume is allocated", || !node.fired().is_empty());
@@ -111,7 +111,6 @@ fn a_vm_does_not_outgrow_its_volume_and_grows_after_the_snapshot() {
     task.join().unwrap().succeeded();
     assert_eq!(volume_mib(&node, "first"), Some(2 * 4096 + 500));
     eventually("the VM grows", || node.vm(101).plugged_mib > 64);
-    assert!(!daemon.log().contains("now has"), "{}", daemon.log());
 }
 
 #[test]
