@@ -43,6 +43,8 @@ pub struct StateVolume {
     /// The reason for the save.
     pub kind: SaveKind,
     id: String,
+    /// The `snaptime`, by which a second attempt with the same name differs from the first.
+    began: Option<String>,
     memory: Mib,
 }
 
@@ -90,6 +92,7 @@ impl StateVolume {
         name.starts_with(&format!("vm-{vm}-state-")).then(|| Self {
             kind,
             id: id.to_owned(),
+            began: section.active("snaptime").map(str::to_owned),
             memory: VmConfig::parse(text).memory,
         })
     }
