@@ -89,7 +89,7 @@ profiles:
       # auto        the balloon, and above it virtio-mem or DIMMs if the VM has them; the option "memory" of a container. A new
       #             preparation adds virtio-mem to a VM that is known to take it, and never a ceiling
       # virtio-mem  the balloon, and above "memory" a virtio-mem device in "args"; a preparation replaces a ceiling with it
-      # balloon     the balloon only; a preparation raises "memory" to the maximum, as a ceiling. For snapshots with RAM
+      # balloon     the balloon only; a preparation raises "memory" to the maximum, as a ceiling
       # dimm        DIMMs only; guests rarely give them back
       # off         the agent does not change memory
       method: auto
