@@ -64,6 +64,7 @@ pub fn turn_of_debian() -> Turn {
             initrd,
             disk,
             is_installed: true,
+            kernel_options: String::new(),
         },
         ..turn()
     }
@@ -98,6 +99,7 @@ fn build() -> Result<(RealSpec, tempfile::TempDir), String> {
         initrd,
         disk,
         is_installed: false,
+        kernel_options: String::new(),
     };
     Ok((spec, dir))
 }

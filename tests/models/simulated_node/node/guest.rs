@@ -333,7 +333,8 @@ impl Guest {
         let boot = machine.boot_memory as f64;
         let is_low = machine.virtio_mem.is_some() && machine.boot_memory < 3584 * MIB;
         let bounce_buffers = if is_low { BOUNCE_BUFFERS_MIB } else { 0.0 };
-        let reserved = (100.0 + bounce_buffers) * MIB as f64 + 0.016 * boot;
+        let crash_kernel = self.spec.crash_kernel_mib as f64;
+        let reserved = (100.0 + bounce_buffers + crash_kernel) * MIB as f64 + 0.016 * boot;
         ((boot + (dimms + machine.plugged().1) as f64 - inflated as f64 - reserved) / MIB as f64)
             .max(0.0)
     }

@@ -6,6 +6,8 @@ use std::path::Path;
 use std::rc::Rc;
 
 use anyhow::{Context, Result};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
@@ -19,18 +21,19 @@ use super::vm::Vm;
 const DELIMITER: u8 = 0xFF;
 
 /// The commands that work.
-const COMMANDS: [&str; 7] = [
+const COMMANDS: [&str; 8] = [
     "guest-get-vcpus",
     "guest-set-vcpus",
     "guest-get-memory-blocks",
     "guest-set-memory-blocks",
     "guest-file-open",
+    "guest-file-read",
     "guest-file-write",
     "guest-file-close",
 ];
-/// The file in which Linux has its policy for new memory blocks, and `online` in base 64.
-const POLICY: &str = "/sys/devices/system/memory/auto_online_blocks";
-const ONLINE: &str = "b25saW5l";
+/// The files in which Linux has its policies for new memory blocks.
+const AUTO_ONLINE: &str = "/sys/devices/system/memory/auto_online_blocks";
+const ONLINE_POLICY: &str = "/sys/module/memory_hotplug/parameters/online_policy";
 
 /// Listens on `path` for the VM `id` until the handle is aborted.
 pub(crate) fn serve(node: &Rc<Shared>, id: u32, path: &Path) -> Result<AbortHandle> {
@@ -107,11 +110,38 @@ fn answer(vm: &mut Vm, request: &Value) -> Option<Value> {
             vm.open_file = request["arguments"]["path"].as_str().map(str::to_owned);
             1000.into()
         }
+        "guest-file-read" => {
+            let is_told = vm
+                .machine
+                .virtio_mem
+                .as_ref()
+                .is_some_and(|it| it.is_told_to_online);
+            let text = match vm.open_file.as_deref()? {
+                AUTO_ONLINE if is_told || vm.guest.spec.onlines_virtio_mem => "online\n",
+                AUTO_ONLINE => "offline\n",
+                "/proc/cmdline" => "root=/dev/sda1 ro quiet\n",
+                _ => {
+                    return Some(
+                        json!({"error": {"class": "GenericError", "desc": "failed to read file"}}),
+                    );
+                }
+            };
+            json!({"count": text.len(), "buf-b64": STANDARD.encode(text), "eof": true})
+        }
         "guest-file-write" => {
-            let is_policy = vm.open_file.as_deref() == Some(POLICY)
-                && request["arguments"]["buf-b64"] == ONLINE;
-            vm.machine.virtio_mem.as_mut()?.is_told_to_online |= is_policy;
-            json!({"count": 6, "eof": false})
+            let text = STANDARD
+                .decode(request["arguments"]["buf-b64"].as_str()?)
+                .ok()?;
+            let device = vm.machine.virtio_mem.as_mut()?;
+            match (vm.open_file.as_deref()?, &text[..]) {
+                (AUTO_ONLINE, b"online") => device.is_told_to_online = true,
+                // A block keeps the zone in which it has come online.
+                (ONLINE_POLICY, b"auto-movable") => {
+                    device.is_movable = device.plugged == device.offline
+                }
+                _ => {}
+            }
+            json!({"count": text.len(), "eof": false})
         }
         "guest-file-close" => {
             vm.open_file = None;

@@ -337,7 +337,10 @@ fn arguments(
         "-initrd",
         &spec.initrd.display().to_string(),
         "-append",
-        &format!("console=ttyS1 quiet panic=-1 {options}"),
+        &format!(
+            "console=ttyS1 quiet panic=-1 {options} {}",
+            spec.kernel_options
+        ),
         "-drive",
         &format!(
             "file={},if=none,id=disk,format=raw,{access}",
@@ -387,6 +390,12 @@ fn arguments(
         }
     } else {
         add("-m", boot.to_string());
+        // A guest can be larger than this machine, as long as it leaves its memory untouched.
+        add(
+            "-object",
+            format!("memory-backend-ram,id=pc.ram,size={boot}M,reserve=off"),
+        );
+        add("-machine", "memory-backend=pc.ram".to_owned());
     }
     for vcpu in plugged {
         let (socket, core) = (vcpu.index / cores, vcpu.index % cores);

@@ -17,6 +17,8 @@ const MOST_OFFLINE: u64 = GIB;
 /// The blocks with data of the kernel that stay after an unplug, once the guest has had more than [`USED_FROM`].
 const REMAINDER: u64 = 8 * MIB;
 const USED_FROM: u64 = 128 * MIB;
+/// The usable region ends this far above the highest request (QEMU: virtio-mem.c: virtio_mem_resize_usable_region).
+const BEYOND_REQUEST: u64 = 256 * MIB;
 /// The seconds after which the driver repeats what QEMU has refused.
 const RETRIES_AFTER_S: f64 = 50.0;
 
@@ -35,6 +37,11 @@ pub(crate) struct VirtioMem {
     pub(crate) offline: u64,
     /// Whether somebody has written `online` to `auto_online_blocks` since the boot.
     pub(crate) is_told_to_online: bool,
+    /// Whether somebody has written `auto-movable` to `online_policy` since the boot. No slab then lies in plugged memory.
+    pub(crate) is_movable: bool,
+    /// The memory blocks of Linux, and the region in which it uses whole ones.
+    memory_block: u64,
+    usable: u64,
     /// Whether a migration or a save is running.
     pub(crate) is_busy: bool,
     /// The seconds until the driver tries again.
@@ -57,6 +64,15 @@ fn bytes(text: &str) -> Option<u64> {
         .find(|(name, _)| *name == unit)?
         .1;
     Some(number.parse::<u64>().ok()? * unit)
+}
+
+/// The memory block of a Linux whose boot memory ends at `end` (arch/x86/mm/init_64.c: probe_memory_block_size).
+fn memory_block(end: u64) -> u64 {
+    if end < 64 * GIB {
+        128 * MIB
+    } else {
+        (1 << end.trailing_zeros()).clamp(128 * MIB, 2 * GIB)
+    }
 }
 
 impl VirtioMem {
@@ -109,6 +125,7 @@ impl VirtioMem {
             memdev: memdev.to_owned(),
             addr,
             size,
+            memory_block: memory_block(4 * GIB + high),
             ..Self::default()
         }))
     }
@@ -116,12 +133,15 @@ impl VirtioMem {
     /// Sets the request, which wakes the driver even if the value is the same.
     pub(crate) fn request(&mut self, size: u64) {
         (self.requested, self.rests_s) = (size, 0.0);
+        self.usable = self.usable.max(size + BEYOND_REQUEST).min(self.size);
     }
 
     /// A reset unplugs everything, and keeps the request.
     pub(crate) fn reset(&mut self) {
         (self.plugged, self.offline, self.rests_s) = (0, 0, 0.0);
         (self.is_told_to_online, self.has_remainder) = (false, false);
+        (self.is_movable, self.usable) = (false, 0);
+        self.request(self.requested);
     }
 
     /// Lets the driver work for `dt` seconds. It unplugs memory that programs use, too.
@@ -134,7 +154,10 @@ impl VirtioMem {
         if self.is_busy {
             self.rests_s = RETRIES_AFTER_S;
         } else if self.requested > self.plugged {
-            let mut more = (self.requested - self.plugged).min(step(PLUGS));
+            let reachable = self
+                .requested
+                .min(self.usable - self.usable % self.memory_block);
+            let mut more = reachable.saturating_sub(self.plugged).min(step(PLUGS));
             if !spec.onlines_virtio_mem && !self.is_told_to_online {
                 more = more.min(MOST_OFFLINE - self.offline);
                 self.offline += more;
@@ -142,15 +165,55 @@ impl VirtioMem {
             self.plugged += more;
         } else {
             let online = self.plugged - self.offline;
-            self.has_remainder |= online > USED_FROM;
+            self.has_remainder |= online > USED_FROM && !self.is_movable;
             let stays = if self.has_remainder {
                 REMAINDER.max(spec.slab_mib * MIB).min(online)
             } else {
                 0
             };
-            let less = (self.plugged - self.requested.max(stays)).min(step(UNPLUGS));
+            let less = self
+                .plugged
+                .saturating_sub(self.requested.max(stays))
+                .min(step(UNPLUGS));
             self.plugged -= less;
             self.offline = self.offline.saturating_sub(less);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The sizes in MiB are those of Debian 13 in QEMU.
+    #[test]
+    fn a_large_guest_plugs_only_whole_blocks_of_the_usable_region() {
+        let args = "-m maxmem=512G -object memory-backend-ram,id=mem,size=8G -device virtio-mem-pci,id=vmas,memdev=mem";
+        let spec = GuestSpec {
+            onlines_virtio_mem: true,
+            ..GuestSpec::default()
+        };
+        for (gib, machine, requests, plugged) in [
+            (60, "pc", &[32][..], 32),
+            (64, "pc", &[512], 0),
+            (64, "pc", &[1536], 1024),
+            (64, "q35", &[1024], 0),
+            (64, "q35", &[3072], 2048),
+            (64, "q35", &[2048, 32], 32),
+            (64, "q35", &[4096, 3072], 3072),
+        ] {
+            let lines = [("args", args), ("machine", machine)];
+            let config = Config::from_iter(lines.map(|(key, value)| (key.into(), value.into())));
+            let mut device = VirtioMem::start(&config, gib * GIB).unwrap().unwrap();
+            for mib in requests {
+                device.request(mib * MIB);
+            }
+            device.advance(&spec, 10.0);
+            assert_eq!(
+                device.plugged / MIB,
+                plugged,
+                "{gib} {machine} {requests:?}"
+            );
         }
     }
 }

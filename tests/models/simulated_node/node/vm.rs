@@ -83,6 +83,8 @@ pub(crate) struct Vm {
     pub(crate) has_guest_agent: bool,
     /// The path of the file that the guest agent has opened.
     pub(crate) open_file: Option<String>,
+    /// The time from which QEMU writes a backup, in seconds of the node. Only a VM with virtio-mem has it.
+    pub(crate) backs_up_from: Option<f64>,
     /// The demand of the guest.
     pub(crate) demand: Demand,
     /// The huge pages that the balloon has partly discarded.
@@ -183,6 +185,7 @@ impl Vm {
                 }),
             quitting: false,
             open_file: None,
+            backs_up_from: None,
             holes: Default::default(),
             quota: ContainerCpuLimit::default(),
             cpu_stat: CpuStat::default(),

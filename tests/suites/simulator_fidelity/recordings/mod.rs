@@ -59,6 +59,10 @@ const LEFT_OUT: &[(&str, &str)] = &[
     ),
     ("README.md", "says what the others are"),
     (
+        "savevm",
+        "saves of a grown VM: tests/suites/simulator_fidelity/node compares them",
+    ),
+    (
         "auth/",
         "answers of pvedaemon: crates/api/src/access/tests.rs reads them",
     ),

@@ -76,6 +76,14 @@ pub(crate) fn execute(vm: &mut Vm, command: &str, arguments: &Value, now: f64) -
         "query-memory-size-summary" => Ok(query_memory_size_summary(&vm.machine)),
         "query-balloon" => query_balloon(&vm.machine),
         "query-blockstats" => Ok(query_blockstats(vm.guest.bytes_read(), vm.guest.reads())),
+        "query-backup" if vm.backs_up_from.is_some_and(|from| from <= now) => {
+            Ok(json!({"status": "active"}))
+        }
+        "query-backup" => Ok(json!({})),
+        "query-chardev" => {
+            let is_open = vm.has_guest_agent && vm.guest.is_awake();
+            Ok(json!([{"label": "qga0", "frontend-open": is_open}]))
+        }
         "query-proxmox-support" => Ok(query_proxmox_support()),
         "query-migrate-capabilities" => Ok(json!([])),
         "migrate-set-capabilities" => Ok(json!({})),

@@ -204,6 +204,9 @@ pub struct RealSpec {
     /// Whether the disk has an installed system with systemd. The guest boots from it, and its writes are discarded.
     #[serde(default)]
     pub is_installed: bool,
+    /// Further options of the kernel.
+    #[serde(default)]
+    pub kernel_options: String,
 }
 
 impl Default for VmSpec {
@@ -244,8 +247,11 @@ pub struct GuestSpec {
     pub virtio_mem_driver: bool,
     /// Whether the guest brings the memory of virtio-mem online by itself. Debian 12 does not, and Debian 13 does.
     pub onlines_virtio_mem: bool,
-    /// The plugged memory in MiB that the kernel's slab keeps from being unplugged. It counts as available.
+    /// The plugged memory in MiB that the kernel's slab keeps from being unplugged. It counts as available. With
+    /// `auto-movable`, the slab lies elsewhere.
     pub slab_mib: u64,
+    /// The memory in MiB that `crashkernel=` sets aside. It is missing in the total, and nothing touches it.
+    pub crash_kernel_mib: u64,
     /// Whether the guest has a balloon driver. Without one, the balloon never moves, and there are no statistics.
     pub balloon_driver: bool,
     /// Whether the balloon service runs in a guest with a Windows `ostype`. Without it, the balloon moves, but the
@@ -294,6 +300,7 @@ impl Default for GuestSpec {
             virtio_mem_driver: true,
             onlines_virtio_mem: false,
             slab_mib: 0,
+            crash_kernel_mib: 0,
             balloon_driver: true,
             balloon_service: true,
             balloon_mib_per_s: 1024.0,

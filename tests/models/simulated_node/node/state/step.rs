@@ -50,6 +50,11 @@ impl Node {
                 .config(id)
                 .ok()
                 .and_then(|mut config| config.remove("lock"));
+            if let Some(vm) = self.vms.get_mut(&id) {
+                // The job begins after the freeze.
+                let from = vm.backs_up_from.unwrap_or(now + 1.0);
+                vm.backs_up_from = (lock.as_deref() == Some("backup")).then_some(from);
+            }
             if let Some(device) = self
                 .vms
                 .get_mut(&id)
