@@ -29,6 +29,9 @@ const RENEW: Duration = Duration::from_secs(55);
 /// The time after a shrink in which the statistics of a guest can still show the reclaim that it caused.
 const AFTER_SHRINK: Duration = Duration::from_secs(10);
 
+/// The time after which a kill has ended in a guest that needs less than half of its memory.
+const IDLE_AFTER_KILL: Duration = Duration::from_secs(90);
+
 /// The time without the pressure event after which it has ended, unless the guest grows before.
 fn calm(kind: PressureKind) -> Duration {
     Duration::from_secs(match kind {
@@ -87,6 +90,16 @@ struct LastSize {
 }
 
 impl Episodes {
+    /// Adds that `vm` needs less than half of its memory at `now`.
+    pub(super) fn note_idle(&mut self, vm: VmId, now: Moment) {
+        let kill = self
+            .open
+            .get_mut(&(vm, Resource::Memory, PressureKind::OomKill));
+        if let Some(kill) = kill.filter(|kill| now.since(kill.seen) >= IDLE_AFTER_KILL) {
+            kill.ends = kill.ends.min(now);
+        }
+    }
+
     /// Adds a reading at `now`, in which `resource` of `vm` had `size` and showed `pressure_events`.
     pub(super) fn note(
         &mut self,

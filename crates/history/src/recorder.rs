@@ -126,6 +126,11 @@ impl Recorder {
             if let Some((vm, has)) = vm.zip(verdict.allocation.get()) {
                 let (of, pressure_events) =
                     ((vm.id, verdict.resource), verdict.pressure_events(vm));
+                let is_idle =
+                    (verdict.need.get()).is_some_and(|need| 2.0 * need.value() < has.value());
+                if is_idle && verdict.resource == Resource::Memory {
+                    self.episodes.note_idle(vm.id, snapshot.at);
+                }
                 (self.episodes).note(of, || vm.into(), has.value(), &pressure_events, snapshot.at);
             }
         }

@@ -104,6 +104,17 @@ fn a_kill_lasts_for_minutes_or_until_the_guest_grows() {
 }
 
 #[test]
+fn a_kill_ends_sooner_in_an_idle_guest() {
+    for (second, lasts) in [(60, true), (90, false)] {
+        let mut harness = Harness::new();
+        harness.read(0, 1024.0, &[PressureKind::OomKill]);
+        harness.episodes.note_idle(guest("a").vmid, at(second));
+        harness.read(second, 1024.0, &[]);
+        assert_eq!(harness.lasts(second), lasts, "at {second} s");
+    }
+}
+
+#[test]
 fn the_reclaim_that_a_shrink_causes_is_no_pressure_event_unless_it_goes_on() {
     let mut harness = Harness::new();
     harness.read(0, 1024.0, &[PressureKind::AtLimit]);

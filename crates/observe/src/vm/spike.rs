@@ -24,6 +24,9 @@ const NO_FREE_PAGE: f64 = 0.98;
 /// its cache before a kill, and a guest with no more available memory than this must grow anyway.
 const SMALL_CACHE: Mib = Mib(512);
 
+/// Figures of the node and of the guest that have moved by less than this since the last reading describe the same state.
+const AT_REST: Mib = Mib(16);
+
 /// The memory of a VM on the node at one reading.
 #[derive(Debug, Clone, Copy)]
 struct HostMemorySample {
@@ -37,6 +40,8 @@ struct HostMemorySample {
     occupied: Mib,
     /// The memory that QEMU gives the guest.
     given: Mib,
+    /// The part of it that is not free in the guest.
+    used: Mib,
 }
 
 impl HostMemorySample {
@@ -59,12 +64,23 @@ pub(super) struct Spikes {
     new_peak: Option<(Mib, Duration)>,
     /// The last spike, and the time at which it was found.
     found: Option<(Mib, Duration)>,
+    /// The memory of QEMU itself, which can be half of a small VM. Free pages that the guest has not reported only add to the estimate,
+    /// so the least one counts.
+    of_qemu: Option<Mib>,
 }
 
 impl Spikes {
     /// Adds a reading. Returns the last peak that the guest has freed, for [`REPORTED_FOR`] after it was found.
     fn add(&mut self, at: Duration, now: HostMemorySample) -> Option<Mib> {
         let (before, then) = self.last.replace((now, at))?;
+        let moves = [(before.occupied, now.occupied), (before.used, now.used)];
+        if moves
+            .iter()
+            .all(|(from, to)| from.0.abs_diff(to.0) < AT_REST.0)
+        {
+            let estimate = now.occupied.saturating_sub(now.used);
+            self.of_qemu = Some(self.of_qemu.map_or(estimate, |least| least.min(estimate)));
+        }
         if before.given != now.given {
             // A balloon frees memory too, and a peak of another size says nothing about this one.
             (self.new_peak, self.found) = (None, None);
@@ -81,7 +97,7 @@ impl Spikes {
             }
         }
         let (spike, since) = self.found?;
-        (at < since + REPORTED_FOR).then_some(spike)
+        (at < since + REPORTED_FOR).then(|| spike.saturating_sub(self.of_qemu.unwrap_or_default()))
     }
 }
 
@@ -96,14 +112,16 @@ impl VmTracker {
     ) -> Option<Mib> {
         let memory = slow.memory.as_ref().ok()?;
         let (_, answers) = self.answers().ok()?;
-        let guest_cache = answers.guest_stats.as_ref().ok()?.as_ref()?.disk_caches?;
+        let stats = answers.guest_stats.as_ref().ok()?.as_ref()?;
+        let given = view.allocated().get()?;
         let occupation = HostMemorySample {
             peak: slow.memory_peak?,
             node_cache: memory.cache(config),
-            guest_cache,
+            guest_cache: stats.disk_caches?,
             // Memory that the node has swapped out or merged is not free.
             occupied: view.touched.get()?,
-            given: view.allocated().get()?,
+            given,
+            used: given.saturating_sub(stats.free.unwrap_or_default()),
         };
         self.spikes.add(at, occupation)
     }
@@ -118,6 +136,23 @@ mod tests {
         spikes_every(5, readings)
     }
 
+    #[test]
+    fn the_memory_of_qemu_is_no_part_of_a_spike() {
+        let mut spikes = Spikes::default();
+        let found = [(0, 350), (5, 350), (10, 600)].map(|(second, peak)| {
+            let now = HostMemorySample {
+                peak: Mib(peak),
+                node_cache: Mib::ZERO,
+                guest_cache: Mib::ZERO,
+                occupied: Mib(350),
+                given: Mib(512),
+                used: Mib(150),
+            };
+            spikes.add(Duration::from_secs(second), now)
+        });
+        assert_eq!(found, [None, None, Some(Mib(400))]);
+    }
+
     fn spikes_every(seconds: usize, readings: &[[u64; 4]]) -> Vec<Option<u64>> {
         let mut spikes = Spikes::default();
         let add = |(second, reading): (u64, &[u64; 4])| {
@@ -128,6 +163,7 @@ mod tests {
                 guest_cache: cache,
                 occupied,
                 given,
+                used: occupied,
             };
             let spike = spikes.add(Duration::from_secs(second), now);
             spike.map(|spike| spike.0)
