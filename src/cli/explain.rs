@@ -17,8 +17,8 @@ use vm_autoscale_model::present::{
     adaptive_rule, cache_rule, quorum_problem, resting_rule, span, sufficient_sizes,
 };
 use vm_autoscale_model::{
-    Actor, Amount, Cores, Event, EventKind, GuestKind, Moment, Outlook, Problem, Reading, VmId,
-    sanitize,
+    Actor, Amount, Cores, Event, EventKind, Gap, GuestKind, Moment, Outlook, Problem, Reading,
+    VmId, sanitize,
 };
 use vm_autoscale_observe::AUTO_BALLOONING;
 use vm_autoscale_record::{ResourceState, State, VmState, events};
@@ -195,6 +195,9 @@ fn text_with(
         _ => true,
     });
     lines.extend(own.map(|problem| format!("Problem: {}", problem.why)));
+    let unused =
+        (vm.ranges.iter()).filter(|it| matches!(it.gap, Some(Gap::UnusedVirtioMem { .. })));
+    lines.extend(unused.map(|range| format!("Problem: {}", range.text)));
     lines.extend(override_lines(vm, now));
     for resource in [&vm.cpu, &vm.memory] {
         lines.push(String::new());

@@ -19,7 +19,7 @@ use vm_autoscale_model::{
 use vm_autoscale_observe::{Inspection, inspect_as_configured};
 use vm_autoscale_preparation::Conflict;
 use vm_autoscale_pve::{Datacenter, StartNode, VmConfig, VmList, pmxcfs};
-use vm_autoscale_record::State;
+use vm_autoscale_record::{State, VmState};
 
 /// The findings about one VM.
 #[derive(Serialize, schemars::JsonSchema)]
@@ -144,6 +144,35 @@ pub(crate) async fn guest_ranges(
     .ranges
 }
 
+/// Lets the memory among `ranges` depend on the test of virtio-mem, which only the running agent makes. It has published `state`.
+fn note_test_of_device(ranges: &mut [ScalingRange], state: Option<&VmState>, vm: VmId) {
+    let is_memory = |range: &ScalingRange| range.resource == Resource::Memory;
+    let Some(range) = ranges
+        .iter_mut()
+        .find(|it| is_memory(it) && it.gap.is_none())
+    else {
+        return;
+    };
+    let tested = state.and_then(|state| state.ranges.iter().find(|it| is_memory(it)));
+    match tested {
+        Some(
+            tested @ ScalingRange {
+                gap: Some(Gap::UnusedVirtioMem { .. } | Gap::Unknown { .. }),
+                ..
+            },
+        ) => range.clone_from(tested),
+        Some(ScalingRange {
+            gap: None,
+            awaits_test: false,
+            ..
+        }) => {}
+        _ => {
+            range.awaits_test = true;
+            range.text = range.sentence(vm);
+        }
+    }
+}
+
 /// Inspects `vm` with the settings that it has, or would have after an opt-in. The first guest that needs the `account` of the
 /// node reads it.
 pub(super) async fn examine(
@@ -229,16 +258,8 @@ pub(super) async fn examine(
             .iter_mut()
             .for_each(|range| range.note_offline_vcpus(vm, found.config.is_windows()));
     }
-    // Only the running agent tests the guest.
-    let tested = state
-        .and_then(|state| state.vm(vm))
-        .into_iter()
-        .flat_map(|vm| vm.ranges.iter());
-    for tested in tested.filter(|range| matches!(range.gap, Some(Gap::UnusedVirtioMem { .. }))) {
-        let same = ranges
-            .iter_mut()
-            .filter(|range| range.resource == tested.resource && range.gap.is_none());
-        same.for_each(|range| range.clone_from(tested));
+    if config.virtio_mem.is_some() && found.running {
+        note_test_of_device(&mut ranges, state.and_then(|state| state.vm(vm)), vm);
     }
     if settings.exclusion(&candidate).is_some() {
         gains.clear();

@@ -24,6 +24,8 @@ pub(super) const AFTER_PLUG: [Duration; 3] = [
 ];
 /// The time between two attempts to reach the guest agent of a booting guest.
 const WHILE_BOOTING: Duration = Duration::from_secs(2);
+/// The same for memory, which the services of the guest can need at once.
+const FOR_MEMORY: Duration = Duration::from_millis(500);
 /// The time between two visits to a guest that leaves something offline.
 const AGAIN_AFTER: Duration = Duration::from_secs(30);
 
@@ -44,6 +46,8 @@ struct Visits {
     vcpus: Option<u32>,
     /// Whether a failure is in the journal.
     has_failed: bool,
+    /// The time until which a task tries to bring the memory of virtio-mem online.
+    tries_memory_until: Option<Instant>,
 }
 
 impl Onliner {
@@ -59,7 +63,8 @@ impl Onliner {
     pub(super) fn follow(&self, snapshot: &Snapshot, settings: &Settings) {
         let mut allowed = lock(&self.allowed);
         let mut before = std::mem::take(&mut *allowed);
-        if snapshot.cluster.pause.is_some() || snapshot.cluster.quorate.get() != Some(true) {
+        // A visit changes no file, so it needs no quorum. But a pause must be known.
+        if snapshot.cluster.pause.is_some() || snapshot.cluster.quorate.get().is_none() {
             return;
         }
         let here = snapshot.vms.values().filter(|vm| vm.owner == snapshot.node);
@@ -133,14 +138,28 @@ impl Onliner {
         }
     }
 
-    /// Lets the guest of `vm` bring the memory of virtio-mem online for the rest of its boot.
+    /// Lets the guest of `vm` bring the memory of virtio-mem online for the rest of its boot. Waits for a guest agent that starts later
+    /// than the driver.
     pub(super) async fn keep_memory_online(&self, vm: VmId) {
-        if !lock(&self.allowed).contains_key(&vm) {
-            return;
+        let end = Instant::now() + ONLINE_TIMEOUT_AT_BOOT;
+        let is_free = |visits: &&mut Visits| visits.tries_memory_until < Some(Instant::now());
+        match lock(&self.allowed).get_mut(&vm).filter(is_free) {
+            Some(visits) => visits.tries_memory_until = Some(end),
+            None => return,
         }
-        // If the memory stays offline, the VM's range says so.
-        if let Err(why) = self.agents.keep_memory_online(vm).await {
-            tracing::debug!("VM {vm}: plugged memory may still be offline: {why}");
+        while Instant::now() < end && lock(&self.allowed).contains_key(&vm) {
+            match self.agents.keep_memory_online(vm).await {
+                Ok(()) => break,
+                Err(GuestAgentError::Silent | GuestAgentError::Locked) => sleep(FOR_MEMORY).await,
+                Err(why) => {
+                    // If the memory stays offline, the VM's range says so.
+                    tracing::debug!("VM {vm}: plugged memory may still be offline: {why}");
+                    break;
+                }
+            }
+        }
+        if let Some(visits) = lock(&self.allowed).get_mut(&vm) {
+            visits.tries_memory_until = None;
         }
     }
 

@@ -3,6 +3,7 @@
 mod absence;
 mod backoff;
 mod blocked;
+mod boot_growth;
 mod boots;
 mod budget;
 mod cache_growth;

@@ -33,7 +33,7 @@ pub struct MemoryAccount {
     pub has_vms_without_range: bool,
     /// The last boots of the VMs that have a ceiling, and of the others as far as they are known.
     pub boots: BTreeMap<VmId, LastBoot>,
-    /// The running VMs that do not use the memory of their virtio-mem device.
+    /// The running VMs that are not known to use the memory of their virtio-mem device.
     pub failed_plugs: BTreeMap<VmId, FailedPlug>,
 }
 

@@ -73,6 +73,11 @@ pub enum Reason {
     },
     /// The VM was started with a reduced size, and gets its configured size.
     JustStarted,
+    /// The VM boots, and gets the memory above its configured size that it needed before.
+    NeededBeforeBoot {
+        /// The highest need in the last minutes of its previous run.
+        need: Amount,
+    },
     /// The VM gets one more vCPU before its first shrink below the configured size, to test whether the guest brings it online.
     TestsVcpus,
     /// The guest gets less than the policy wants.

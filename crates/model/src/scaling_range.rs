@@ -24,6 +24,9 @@ pub struct ScalingRange {
     pub shrinks_always: bool,
     /// Whether growth depends on the guest, which must bring new vCPUs online by itself.
     pub needs_udev_rule: bool,
+    /// Whether growth depends on a test of virtio-mem that no agent is running now.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_test: bool,
     /// What separates the two ranges.
     pub gap: Option<Gap>,
     /// Whether somebody should act.

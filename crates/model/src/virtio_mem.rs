@@ -3,6 +3,9 @@
 //! The balloon and the device form one range of sizes. Up to `memory`, the balloon moves and nothing is plugged. Above it, the balloon
 //! is empty and the device has the rest. The two never offset each other: plugged memory is gone after a reset, while the balloon
 //! stays, so the guest would boot with too little.
+//!
+//! The guest's kernel can keep a *rest* plugged. A rest is no part of the size, so the balloon alone leaves the guest all that it needs.
+//! The request [`VirtioMem::REST`] marks it, so that it is known after a restart of the agent and after a migration.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -23,6 +26,13 @@ pub struct VirtioMem {
 impl VirtioMem {
     /// The request that tests the guest after each boot.
     pub const TEST: Mib = Mib(32);
+    /// The request of a device whose plugged memory is a rest.
+    pub const REST: Mib = Mib(Self::BLOCK);
+    /// Linux has memory blocks of up to [`Self::LARGE_BLOCK`] if its addresses reach 64 GiB (arch/x86/mm/init_64.c:
+    /// probe_memory_block_size).
+    pub const LARGE_GUEST: Mib = Mib::gib(60);
+    /// The largest memory block of Linux.
+    pub const LARGE_BLOCK: Mib = Mib::gib(2);
     /// The unit of a request: the size of a transparent huge page (QEMU: hw/virtio/virtio-mem.c: virtio_mem_default_block_size).
     const BLOCK: u64 = 2;
     /// A few blocks with data of the kernel usually stay after a complete unplug.
@@ -31,7 +41,7 @@ impl VirtioMem {
     /// The request that gives the guest `growth`.
     pub fn request_for(self, growth: Mib) -> Mib {
         let request = Mib(growth.0.next_multiple_of(Self::BLOCK));
-        let request = if request == Self::TEST {
+        let request = if Self::is_mark(request) {
             request + Mib(Self::BLOCK)
         } else {
             request
@@ -39,21 +49,49 @@ impl VirtioMem {
         request.min(self.most)
     }
 
-    /// The requested memory, unless it is only the test.
+    fn is_mark(request: Mib) -> bool {
+        request == Self::TEST || request == Self::REST
+    }
+
+    /// The higher request that must precede `request` in a VM that has booted with `memory`.
+    ///
+    /// Linux uses only memory blocks that lie wholly in the usable region (virtio_mem.c: virtio_mem_refresh_config). That ends 256 MiB
+    /// above the highest request since the last reset (QEMU: virtio-mem.c: virtio_mem_resize_usable_region).
+    pub fn opening_request(self, request: Mib, memory: Mib) -> Option<Mib> {
+        let end_of_block = Mib(request.0.next_multiple_of(Self::LARGE_BLOCK.0)).min(self.most);
+        let is_needed = memory >= Self::LARGE_GUEST && request > self.plugged;
+        (is_needed && end_of_block > request).then_some(end_of_block)
+    }
+
+    /// Whether QEMU refuses to plug and unplug under this `lock` of the VM, which stands for a migration or a save.
+    pub fn is_busy_under(lock: &str) -> bool {
+        ["migrate", "snapshot", "suspending"].contains(&lock)
+    }
+
+    /// The plugged memory that the guest has beyond its size, because its kernel does not give it up.
+    pub fn rest(self) -> Mib {
+        if self.requested == Self::REST {
+            self.plugged
+        } else {
+            Mib::ZERO
+        }
+    }
+
+    /// The requested memory, unless it only marks the test or a rest.
     pub fn requested_growth(self) -> Mib {
-        if self.requested == Self::TEST {
+        if Self::is_mark(self.requested) {
             Mib::ZERO
         } else {
             self.requested
         }
     }
 
-    /// The plugged memory that counts as a part of the guest's size. The test and the remainder of an unplug do not.
+    /// The plugged memory that counts as a part of the guest's size. The test, a rest and the remainder of an unplug do not.
     pub fn growth(self) -> Mib {
         if self.requested_growth() == Mib::ZERO && self.plugged < Self::REMAINDER {
             Mib::ZERO
         } else {
-            self.plugged
+            self.plugged.saturating_sub(self.rest())
         }
     }
 
@@ -61,10 +99,12 @@ impl VirtioMem {
     ///
     /// A move from one side of `memory` to the other takes two steps, so the caller asks again until the VM has that size.
     pub fn commands_for(self, size: Mib, actual: Mib, memory: Mib) -> SizeCommands {
-        let (balloon, request) = (
-            size.min(memory),
-            self.request_for(size.saturating_sub(memory)),
-        );
+        let balloon = size.min(memory);
+        let request = if size <= memory && self.rest() > Mib::ZERO {
+            Self::REST
+        } else {
+            self.request_for(size.saturating_sub(memory))
+        };
         // The guest repeats a refused plug only after 50 s, but at once for a new request.
         let is_due = request != self.requested || request > self.plugged;
         let may_request = actual >= memory || request < self.requested;
@@ -111,9 +151,13 @@ pub enum PlugFault {
     NoDriver,
     /// The guest leaves the memory offline.
     Offline,
+    /// The guest has plugged memory before, but does not follow the request.
+    Stalled,
+    /// The test of this boot has no result yet.
+    Untested,
 }
 
-/// A failed test of the device.
+/// A doubt that the guest uses the device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FailedPlug {
     /// The reason.
@@ -157,6 +201,15 @@ mod tests {
         assert_eq!(commands(3072, 4096, [2048, 2048]), [None, Some(0)]);
         assert_eq!(commands(3072, 4096, [0, 1066]), [None, None]);
         assert_eq!(commands(3072, 4096, [0, 8]), [Some(3072), None]);
+    }
+
+    #[test]
+    fn a_rest_counts_as_nothing_and_the_balloon_moves_beside_it() {
+        assert_eq!(commands(3072, 4096, [2, 1066]), [Some(3072), None]);
+        assert_eq!(commands(4096, 3072, [2, 1066]), [Some(4096), None]);
+        assert_eq!(commands(6144, 3072, [2, 1066]), [Some(4096), None]);
+        assert_eq!(commands(6144, 4096, [2, 1066]), [Some(4096), Some(2048)]);
+        assert_eq!(commands(4097, 4096, [0, 0]), [Some(4096), Some(4)]);
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use vm_autoscale_model::{
     CapabilityCause, MemoryActivity, MemoryNeed, Mib, Moment, PressureGauge, Reading, Source,
+    VirtioMem,
 };
 use vm_autoscale_pve::VmConfig;
 use vm_autoscale_pve::qmp::{GuestStats, MemorySize};
@@ -12,6 +13,8 @@ use vm_autoscale_pve::qmp::{GuestStats, MemorySize};
 const STALE: Duration = Duration::from_secs(10);
 /// The smallest DIMM in Proxmox VE (qemu-server: Memory.pm: foreach_dimm).
 const LEAST_DIMM: Mib = Mib(512);
+/// The most by which the plugged memory and the guest's total can disagree, although all of it is online.
+const IMPRECISION: Mib = VirtioMem::REMAINDER;
 /// The size of a page, in bytes.
 const PAGE: u64 = 4096;
 /// The time by which statistics of Windows can be older than their stamp: one poll, and the time to collect them. The
@@ -82,6 +85,9 @@ pub struct StatsTracker {
     has_shrunk: bool,
     /// The memory in DIMMs, and the part of it that the guest has not brought online.
     offline: Option<(Mib, Mib)>,
+    /// The memory that a guest with virtio-mem has set aside in this boot, as for a crash kernel. It is missing in every total, so the
+    /// least that was missing counts.
+    set_aside: Option<Mib>,
     /// Whether the total of the guest was seen to include the balloon, whatever `ostype` says.
     counts_balloon: bool,
     sizes: RecentSizes,
@@ -162,8 +168,9 @@ impl StatsTracker {
         stats: &GuestStats,
         available: Mib,
     ) -> Result<(Mib, Mib), &'static str> {
-        let (has, dimms) = (given.0, given.1.map(as_dimms));
-        self.has_shrunk |= self.given.is_some_and(|((had, _), _)| has < had);
+        let has = given.0 + given.1.map_or(Mib::ZERO, MemorySize::rest);
+        let dimms = given.1.map(as_dimms);
+        self.has_shrunk |= self.given.is_some_and(|((had, _), _)| given.0 < had);
         let since = match self.given {
             Some((known, since)) if known == given => since,
             _ => {
@@ -196,7 +203,14 @@ impl StatsTracker {
                 true => (dimms.total(), Mib::ZERO),
                 false => (has, pages),
             };
-            self.compare_total(expected.saturating_sub(total), reserved, dimms, is_newer);
+            let missing = expected.saturating_sub(total);
+            let reserved = if given.1.is_some_and(|it| it.virtio_mem.is_some()) {
+                let set_aside = self.set_aside(missing, dimms, is_newer);
+                set_aside.saturating_sub(IMPRECISION)
+            } else {
+                reserved
+            };
+            self.compare_total(missing, reserved, dimms, is_newer);
             offline = self.offline(dimms);
         }
         if offline.is_none() && self.uncounted.is_none() && self.sizes.last.is_none() {
@@ -216,6 +230,16 @@ impl StatsTracker {
         let uncounted = self.uncounted.or(self.least_uncounted);
         let needed = total + uncounted.unwrap_or(has.saturating_sub(total));
         Ok((needed.saturating_sub(available), available))
+    }
+
+    /// Updates and returns [`Self::set_aside`]. Memory that was plugged before the first statistics counts as online: taken for offline,
+    /// it would be unplugged under the programs that use it.
+    fn set_aside(&mut self, missing: Mib, dimms: MemorySize, is_newer: bool) -> Mib {
+        let earlier = self.set_aside.filter(|_| dimms.plugged > Mib::ZERO);
+        if is_newer {
+            self.set_aside = Some(earlier.map_or(missing, |least| least.min(missing)));
+        }
+        self.set_aside.unwrap_or(missing)
     }
 
     /// Divides the memory that is `missing` in the guest's total into offline DIMMs and the reserve of its kernel.
@@ -310,10 +334,10 @@ impl StatsTracker {
     }
 }
 
-/// `memory` with the growth by virtio-mem among its DIMMs. The guest can leave both offline.
+/// `memory` with the growth and the rest of virtio-mem among its DIMMs. The guest can leave both offline.
 fn as_dimms(memory: MemorySize) -> MemorySize {
     MemorySize {
-        plugged: memory.plugged + memory.growth(),
+        plugged: memory.plugged + memory.growth() + memory.rest(),
         virtio_mem: None,
         ..memory
     }
@@ -321,7 +345,7 @@ fn as_dimms(memory: MemorySize) -> MemorySize {
 
 /// The part of the plugged DIMMs that the guest's kernel does not count, in whole DIMMs.
 ///
-/// Further reserved memory, such as that for a crash kernel, is assumed to be less than a DIMM, so the result is
+/// Reserved memory that the caller does not know is assumed to be less than a DIMM, so the result is
 /// rounded down.
 fn missing_dimms(missing: Mib, memory: MemorySize) -> Mib {
     let dimms = missing.0 / LEAST_DIMM.0;
@@ -339,6 +363,8 @@ pub fn need(
 ) -> Reading<MemoryNeed> {
     let system = tracker.system;
     let Some(at) = stats.last_update else {
+        // The guest boots, and can set another amount aside.
+        tracker.set_aside = None;
         return system.silence("the guest's balloon driver does not answer");
     };
     let age = now.since(at);

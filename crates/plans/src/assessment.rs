@@ -6,7 +6,7 @@ use vm_autoscale_cluster::{SharedFiles, virtio_mem_support};
 use vm_autoscale_model::{
     Actor, AdminLimits, Amount, ConfiguredOptions, Correction, CpuMethod, FailedPlug, Gap,
     GrowthRange, GuestKind, GuestReach, LastBoot, Limits, MemoryMethod, Method, Mib, Mode, Moment,
-    Resource, Selection, UserLimits, VmSettings,
+    PlugFault, Resource, Selection, UserLimits, VmSettings,
 };
 use vm_autoscale_observe::{Inspection, VmReadings};
 use vm_autoscale_preparation::{Change, ForClones, Preparation, Ranges, SizeEdit};
@@ -121,12 +121,13 @@ impl Assessment {
         let own = &advised.own;
         let failed_plug =
             failed_plug(inputs)?.filter(|_| own.uses(Method::VirtioMem, &adviser.next));
-        if let Some(failed) = failed_plug.filter(|_| preparation.has_virtio_mem()) {
+        if let Some(failed) = failed_plug.filter(|_| guest.config.virtio_mem.is_some()) {
             let why = failed.fault.to_string();
-
+            let can_visit = has_guest_agent(&guest.config) && own.guest_agent.onlines_vcpus();
+            let stays_offline = failed.fault == PlugFault::Offline && !can_visit;
             gaps.push((
                 Resource::Memory,
-                if failed.is_lasting {
+                if failed.is_lasting || stays_offline {
                     Gap::UnusedVirtioMem { why }
                 } else {
                     Gap::Unknown { why }
@@ -155,7 +156,7 @@ impl Assessment {
             onlines_vcpus: has_guest_agent(&guest.config) && own.guest_agent.onlines_vcpus(),
             shrinks_always: Resource::ALL.into_iter().filter(shrinks_always).collect(),
             automatic: gaps,
-            has_failed_plug: failed_plug.is_some(),
+            has_failed_plug: failed_plug.is_some_and(|it| it.fault != PlugFault::Untested),
             short_range: short_range(inputs, own, &adviser.next)?,
             is_ceiling_too_high: ceiling::is_too_high(inputs, &adviser.next)?,
         };

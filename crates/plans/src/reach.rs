@@ -252,6 +252,10 @@ impl Guest<'_> {
                 && plugs
                 && !self.onlines_vcpus
                 && !self.found.config.is_windows(),
+            awaits_test: resource == Resource::Memory
+                && !self.found.running
+                && self.next.virtio_mem > Mib::ZERO
+                && self.own.uses(Method::VirtioMem, &self.next),
             gap: None,
             needs_attention: false,
             text: String::new(),

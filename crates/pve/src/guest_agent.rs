@@ -3,7 +3,8 @@
 //!
 //! The socket serves one client at a time, and a backup needs it for its freeze. A backup first sets `lock`, for which
 //! it needs the lock file of the VM (VZDump/QemuServer.pm: lock_vm; AbstractConfig.pm: set_lock). So a visit holds that
-//! file, and takes place only if the VM has no `lock`.
+//! file, and takes place only if the VM has no `lock`, or if QEMU is writing the backup. The freeze comes before that
+//! (VZDump/QemuServer.pm: archive_pbs, archive_vma), and a frozen guest agent refuses all our commands.
 //!
 //! After a time-out, short visits without a request collect the late answer. Until a client reads it, qemu-ga retries its
 //! write without a pause, which takes a whole vCPU.
@@ -19,7 +20,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{VmConfig, pmxcfs};
+use super::{VmConfig, pmxcfs, qmp};
 use session::Session;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
@@ -162,14 +163,20 @@ impl GuestAgents {
     /// # Errors
     /// As [`Self::bring_online`].
     pub async fn keep_memory_online(&self, vm: VmId) -> Result<(), GuestAgentError> {
-        self.unless_silent(vm, async {
+        // A visit before the guest agent runs would time out, and delay the next one.
+        if qmp::is_guest_agent_port_closed(&self.layout.qmp_socket(vm)).await == Ok(true) {
+            return Err(GuestAgentError::Silent);
+        }
+        let choose_policy = async {
             let mut visit = self.begin_visit(vm).await?;
-            commands::keep_memory_online(&mut visit.session).await?;
-            commands::bring_online(&mut visit.session, Plugged::Memory, &visit.config)
-                .await
-                .map(drop)
-        })
-        .await
+            commands::keep_memory_online(&mut visit.session).await
+        };
+        match self.unless_silent(vm, choose_policy).await {
+            // The RHEL family blocks the commands for files, but not those for memory blocks.
+            Ok(()) | Err(GuestAgentError::Blocked(_) | GuestAgentError::Failed(..)) => {}
+            Err(why) => return Err(why),
+        }
+        self.bring_online(vm, Plugged::Memory).await.map(drop)
     }
 
     async fn unless_silent<T>(
@@ -243,7 +250,12 @@ impl GuestAgents {
         if !has_guest_agent(&config) {
             return Err(GuestAgentError::Unsuitable);
         }
-        if config.lock.is_some() {
+        let is_free = match config.lock.as_deref() {
+            None => true,
+            Some("backup") => qmp::writes_backup(&self.layout.qmp_socket(vm)).await == Ok(true),
+            Some(_) => false,
+        };
+        if !is_free {
             return Err(GuestAgentError::Locked);
         }
         let session = Session::open(&self.layout.guest_agent_socket(vm)).await?;

@@ -25,6 +25,7 @@ use connection::Connection;
 pub use plug_limit::PlugLimit;
 pub use save::{HeldMonitor, Place, SaveStatus};
 pub use session::collect_late_answers;
+pub(crate) use single::{is_guest_agent_port_closed, writes_backup};
 pub use single::{
     query_allocated, query_balloon, query_memory, query_status, query_vcpus, query_version,
     replace_request, save_status, set_size,

@@ -9,7 +9,7 @@ use std::fmt;
 use crate::ladder::DimmLimits;
 use crate::start_rules::has_narrow_model;
 use crate::{AddressBits, Hotplug, VmConfig};
-use vm_autoscale_model::Mib;
+use vm_autoscale_model::{Mib, VirtioMem};
 
 /// The ID of the device in QEMU.
 pub(crate) const ID: &str = "vmas";
@@ -20,11 +20,9 @@ pub const USUAL_ADDRESS_BITS: u32 = 39;
 const MAXMEM: [(u32, Mib); 2] = [(USUAL_ADDRESS_BITS, Mib::gib(128)), (40, Mib::gib(512))];
 /// The most by which the range for devices begins above `memory`: the hole below 4 GiB, and the alignment.
 const HOLE: Mib = Mib::gib(3);
-/// Linux uses only whole memory blocks of the device. They have 128 MiB, and up to 2 GiB from about 64 GiB of boot memory on
-/// (arch/x86/mm/init_64.c: probe_memory_block_size).
+/// Linux uses only whole memory blocks of the device. They have this size, except in a [large guest](VirtioMem::LARGE_GUEST).
 const BLOCK: Mib = Mib(128);
-const LARGE_BLOCK: Mib = Mib::gib(2);
-const LARGE_GUEST: Mib = Mib::gib(60);
+const LARGE_BLOCK: Mib = VirtioMem::LARGE_BLOCK;
 
 /// The device in the `args` of a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -171,7 +169,7 @@ impl Device {
     /// # Errors
     /// The address bits leave no room.
     pub fn for_growth(config: &VmConfig, growth: Mib, node_bits: u32) -> Result<Self, Conflict> {
-        let block = if config.memory < LARGE_GUEST {
+        let block = if config.memory < VirtioMem::LARGE_GUEST {
             BLOCK
         } else {
             LARGE_BLOCK

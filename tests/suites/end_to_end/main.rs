@@ -58,6 +58,7 @@ use vm_autoscale_support as support;
 mod true_state;
 mod upgrade;
 mod virtio_mem;
+mod virtio_mem_guests;
 #[cfg(feature = "tls")]
 mod web;
 mod weekly;

@@ -13,7 +13,7 @@ fn with_method(method: &str) -> String {
     FILE.replace("max: 300%", &format!("max: 300%, method: {method}"))
 }
 
-fn reload(node: &Node, daemon: &Daemon, file: &str) {
+pub(crate) fn reload(node: &Node, daemon: &Daemon, file: &str) {
     node.write_config(file);
     daemon.signal(Signal::SIGHUP);
 }
@@ -25,7 +25,7 @@ fn next(node: &Node, option: &str) -> Option<String> {
 }
 
 /// The arguments that let a stock VM grow by 8 GiB.
-fn device() -> Device {
+pub(crate) fn device() -> Device {
     Device::for_growth(
         &VmConfig::parse("memory: 4096"),
         Mib::gib(8),
@@ -38,7 +38,7 @@ fn has_device(node: &Node) -> bool {
     next(node, "args").is_some_and(|args| args.contains("virtio-mem-pci"))
 }
 
-fn grown(vm: Vm, mib: f64) -> (Node, Daemon) {
+pub(crate) fn grown(vm: Vm, mib: f64) -> (Node, Daemon) {
     let node = Node::with([vm]);
     let daemon = node.with_virtio_mem();
     node.await_test_of_virtio_mem();
@@ -46,7 +46,7 @@ fn grown(vm: Vm, mib: f64) -> (Node, Daemon) {
     (node, daemon)
 }
 
-fn assert_no_alarm(daemon: &Daemon) {
+pub(crate) fn assert_no_alarm(daemon: &Daemon) {
     let log = daemon.log();
     let is_alarm = |line: &&str| {
         (line.contains("WARN") || line.contains("ERROR")) && !line.contains("qm reboot 101")
@@ -55,7 +55,7 @@ fn assert_no_alarm(daemon: &Daemon) {
 }
 
 #[test]
-fn a_grown_guest_gets_its_memory_again_after_a_reboot_and_boots_without_it_after_a_power_cycle() {
+fn a_grown_guest_gets_its_memory_again_after_a_reboot() {
     let (node, daemon) = grown(stock(), 6000.0);
     reload(&node, &daemon, &FILE.replace("down: 3s", "down: 1h"));
     node.fall();
@@ -65,14 +65,7 @@ fn a_grown_guest_gets_its_memory_again_after_a_reboot_and_boots_without_it_after
     eventually("the memory is online again", || {
         node.vm(101).total_mib > 3800.0 + size as f64
     });
-
-    node.qm(["reboot", "101"]).succeeded();
-    node.await_boot(101);
-    let vm = node.vm(101);
-    assert!(
-        vm.total_mib < 4096.0 && vm.memory_mib == 4096 && vm.oom_kills == 0,
-        "{vm:?}"
-    );
+    assert_eq!(node.vm(101).oom_kills, 0);
 }
 
 #[test]
@@ -91,23 +84,53 @@ fn a_rise_from_a_reclaimed_size_empties_the_balloon_first() {
     });
 }
 
+/// A guest whose slab keeps 1,066 MiB plugged. It brings memory online by itself, so the agent does not choose the zone.
+fn with_slab() -> Vm {
+    stock().guest(|guest| (guest.slab_mib, guest.onlines_virtio_mem) = (1066, true))
+}
+
 #[test]
-fn the_balloon_never_makes_up_for_slab_and_a_later_attempt_unplugs_it() {
-    let (node, daemon) = grown(stock().guest(|guest| guest.slab_mib = 1066), 6500.0);
+fn the_balloon_moves_beside_a_rest_and_never_makes_up_for_it() {
+    let (node, daemon) = grown(with_slab(), 6500.0);
     reload(&node, &daemon, &FILE.replace("min: 100%, ", ""));
     node.fall();
     daemon.says("cannot give up");
-    eventually("the request is withdrawn", || {
-        node.vm(101).requested_mib == 1066
-    });
-    assert_eq!(node.vm(101).balloon_target_mib, 4096);
+    eventually("memory is reclaimed", || node.vm(101).balloon_mib < 2500);
+    assert_eq!(node.vm(101).plugged_mib, 1066);
 
+    // The rest is gone after a reset, and the balloon stays.
+    node.reboot_inside(101);
+    eventually("the guest has nothing plugged", || {
+        node.vm(101).plugged_mib == 0
+    });
+    node.await_boot(101);
+    node.rise_to(6000.0);
+    assert_no_alarm(&daemon);
+}
+
+#[test]
+fn a_guest_with_a_rest_grows_again_and_gives_the_rest_up_when_it_can() {
+    let (node, daemon) = grown(with_slab(), 6500.0);
+    node.fall();
+    eventually("the rest is marked", || node.vm(101).requested_mib == 2);
+    node.rise_to(6500.0);
+    node.fall();
+    eventually("the rest is marked again", || {
+        node.vm(101).requested_mib == 2
+    });
     node.behave(101, |guest| guest.slab_mib = 0);
-    eventually_within(
-        std::time::Duration::from_secs(120),
-        "the rest is unplugged",
-        || node.vm(101).plugged_mib < 64,
-    );
+    eventually("the rest is unplugged", || {
+        let vm = node.vm(101);
+        vm.plugged_mib < 64 && vm.requested_mib == 0
+    });
+    assert_no_alarm(&daemon);
+}
+
+#[test]
+fn no_rest_stays_in_a_guest_whose_memory_the_agent_brings_online() {
+    let (node, daemon) = grown(stock().guest(|guest| guest.slab_mib = 1066), 6500.0);
+    node.fall();
+    eventually("all is unplugged", || node.vm(101).plugged_mib == 0);
     assert_no_alarm(&daemon);
 }
 
@@ -229,7 +252,7 @@ fn a_release_unplugs_what_the_guest_does_not_need() {
 }
 
 /// A VM that has run with the device for ten minutes, as a clone without a record does.
-fn with_device(vm: Vm) -> Node {
+pub(crate) fn with_device(vm: Vm) -> Node {
     Node::with([vm.set("args", device()).up_for(600.0)])
 }
 

@@ -19,7 +19,7 @@ vms:
 ";
 
 /// The default policy waits for hours before it shrinks.
-const NO_WAITING: &str = "\
+pub(crate) const NO_WAITING: &str = "\
 profiles:
   default:
     watch_first: 0s
@@ -30,7 +30,7 @@ profiles:
 ";
 
 /// Starts a program that takes 1 GiB more than the guest has available, as fast as it can. Returns its speed in MiB a second.
-fn outgrow(guest: &mut Serial, daemon: &Daemon) -> u64 {
+pub(crate) fn outgrow(guest: &mut Serial, daemon: &Daemon) -> u64 {
     let mib = guest.meminfo("MemAvailable") + 1024;
     let began = guest.uptime();
     let program = format!("push @kept, 1 x 2**20 for 1..{mib}; open DONE, q(>/run/done); sleep");
@@ -161,7 +161,10 @@ fn grows_through_virtio_mem(machine: &str) {
     assert!(guest.meminfo("MemTotal") > size + 512);
     drop(guest);
 
-    assert!(power_cycle().meminfo("MemTotal") < size + 64);
+    let mut guest = power_cycle();
+    eventually("the guest has its recent need again", || {
+        guest.meminfo("MemTotal") > size + 512
+    });
     assert!(node.conf(101).contains("\nmemory: 2048\n"));
     println!(
         "{size} → {grown} MiB at {speed} MiB/s, and from a reclaimed size at {from_reclaimed:?}\n{}",

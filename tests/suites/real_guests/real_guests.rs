@@ -9,6 +9,7 @@
     reason = "what fails here fails the test"
 )]
 
+mod common_guests;
 mod containers;
 mod debian;
 mod guest_agent;

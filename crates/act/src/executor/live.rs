@@ -22,7 +22,7 @@ use vm_autoscale_cluster::{Baseline, Occasion, pause};
 use vm_autoscale_host::clock;
 use vm_autoscale_model::{
     Amount, Change, ChangeResult, FileUpdate, GuestKind, LiveSize, Method, Mib, Outcome,
-    OutcomeCause, Reading, VirtioMemStep, VmId,
+    OutcomeCause, Reading, Reason, VirtioMem, VirtioMemStep, VmId,
 };
 use vm_autoscale_pve::{VmConfig, pmxcfs, qmp};
 
@@ -185,7 +185,13 @@ impl Executor {
             }
         };
         let (ran, guest) = (CommandResult::Returned, GuestReaction::UsesAll);
+        let boots = matches!(change.reason.cause(), Reason::NeededBeforeBoot { .. });
         let outcome = match judge(change, &ran, &read_back, &guest, false) {
+            // QEMU keeps the request until the driver has loaded, and the guest agent has started.
+            Outcome::Refused(_) | Outcome::Partial(_) if boots => {
+                let reached = read_back.get().unwrap_or(change.from);
+                Outcome::Partial(OutcomeCause::StillMoving { reached })
+            }
             Outcome::Refused(_) if change.method.moves_balloon() => {
                 self.ignored_target(change.vm).await
             }
@@ -227,9 +233,7 @@ impl Executor {
         lock: Option<String>,
     ) -> Outcome {
         // QEMU plugs and unplugs nothing during a migration or a save. The request stays, and the decision repeats it.
-        if let Some(lock) =
-            lock.filter(|lock| ["migrate", "snapshot", "suspending"].contains(&lock.as_str()))
-        {
+        if let Some(lock) = lock.filter(|lock| VirtioMem::is_busy_under(lock)) {
             return Outcome::Skipped(OutcomeCause::Locked(lock));
         }
         let memory = qmp::query_memory(&self.layout.qmp_socket(change.vm)).await;

@@ -146,8 +146,7 @@ impl Evaluation<'_> {
         let has_failed = learned
             .state(vm.id, resource)
             .virtio_mem
-            .failure(self.now)
-            .is_some();
+            .has_failed(self.now);
         let may_plug = !has_failed
             && self
                 .vm_settings()
@@ -184,12 +183,21 @@ impl Evaluation<'_> {
         if resource == Resource::Memory {
             usage.least = (usage.least).max(watchdog::least_size(vm, usage.need().to_mib()));
             state.rise.record(usage.need(), usage.read);
+            state
+                .recent_need
+                .record(vm, usage.need().to_mib(), self.now);
             let kills = state.kills.get_or_insert_default();
             kills.ignore_outdated_pressure_events(&mut usage, method.allocation);
             usage.under_pressure |= state.balloon.confirm_deflation(&usage, self.now);
             under_pressure = usage.under_pressure;
             let was_killed =
                 kills.record(self.now, &usage, &state.rise, method.allocation, range.top);
+            kills.follow_idle_guest(
+                self.now,
+                &usage,
+                method.allocation,
+                method.configured_size(vm),
+            );
             usage.under_pressure |= was_killed;
             if was_killed {
                 state.lead = None;

@@ -425,7 +425,7 @@ fn memory_methods(
 }
 
 /// The method with its measured sizes. An error names the reading that is unknown or too old.
-fn measured_method(
+pub(super) fn measured_method(
     state: &MethodState,
     now: Moment,
     oldest: Duration,

@@ -6,6 +6,7 @@
 pub(crate) mod absence;
 pub(crate) mod adjustment;
 mod answer;
+mod boot_growth;
 mod cache_growth;
 pub(crate) mod failover_fit;
 mod judge;
@@ -196,6 +197,8 @@ impl<'a> Evaluation<'a> {
             self.guard_vcpus(vm, &mut proposal, learned);
             proposal.restores_vcpus = self.would_boot_reduced(vm);
             proposal.follows_memory = self.own.memory_that_vcpus_follow(&vm.configured_options);
+        } else {
+            self.grow_at_boot(vm, &mut proposal, learned);
         }
         proposal.priority = self.vm_settings().priority;
         proposal.is_automatic = self.vm_settings().mode == Mode::Auto;

@@ -304,7 +304,10 @@ impl Proposal {
     fn part(&self, demand: Demand) -> (Size, Size) {
         let is_announced = matches!(
             self.verdict.reason.cause(),
-            Reason::Hinted { .. } | Reason::PeakAhead { .. } | Reason::OutsideLimits { .. }
+            Reason::Hinted { .. }
+                | Reason::PeakAhead { .. }
+                | Reason::NeededBeforeBoot { .. }
+                | Reason::OutsideLimits { .. }
         );
         // After a kill, the guest needs nothing until its program starts again.
         let is_precaution =

@@ -59,6 +59,11 @@ impl Failures {
             *self = Self::default();
             return None;
         }
+        // Memory that does not unplug is ordinary, and can become a rest at the next attempt.
+        if let Outcome::Partial(OutcomeCause::StaysPlugged(_)) = done.outcome {
+            self.backoff_until = Some(done.at + BACKOFF_AFTER_FAILURE);
+            return None;
+        }
         if self.ended_before(done.at - FAILURES_EXPIRE_AFTER) {
             self.in_a_row = 0;
         }

@@ -9,11 +9,14 @@ use super::Rise;
 use crate::gates::memory_margin;
 use crate::policy::{FULL, SHORTAGE_FACTOR};
 use crate::tuning::{
-    CONFIRMED_WITHIN, DROP_OF_KILL, FAST_RISE, GROWTH_WAITS, NEARLY_FULL, REFUSED_GROWTH_WAITS,
-    SMALL_STEP, STEADY_PEAK_COUNTS, UNSEEN_RISE,
+    CONFIRMED_WITHIN, DROP_OF_KILL, FAST_RISE, GROWTH_WAITS, IDLE_GROWTH_WAITS, NEARLY_FULL,
+    REFUSED_GROWTH_WAITS, RISE_LASTS, SMALL_STEP, STEADY_PEAK_COUNTS, UNSEEN_RISE,
 };
 use crate::usage::Usage;
-use vm_autoscale_model::{Moment, Size};
+use vm_autoscale_model::{Mib, Moment, Size};
+
+/// A guest that has rested with this much available memory was not about to run out.
+const STILL_FREE: Mib = Mib(64);
 
 /// The state for the memory of one guest.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
@@ -32,6 +35,9 @@ pub(crate) struct Kills {
     /// The highest need that the guest has recently held from one reading to the next, with its time.
     #[serde(skip)]
     steady_peak: Option<(Size, Moment)>,
+    /// The first and the last reading since the need has stopped rising.
+    #[serde(skip)]
+    calm: Option<(Moment, Moment)>,
 }
 
 impl Kills {
@@ -55,7 +61,12 @@ impl Kills {
         max: Size,
     ) -> bool {
         self.record_steady_peak(usage, rise, now);
-        let dropped = self.dropped_from_full(usage, allocation)
+        let has_rested = self
+            .calm
+            .is_some_and(|(first, last)| last.since(first) >= RISE_LASTS);
+        let since = self.calm.map_or(now, |(since, _)| since);
+        self.calm = (!rise.goes_on(now)).then_some((since, now));
+        let dropped = self.dropped_from_full(usage, allocation, has_rested)
             | self.dropped_from_rise(usage, rise, allocation);
         if usage.killed == Some(true) {
             self.unconfirmed = Some(now);
@@ -78,6 +89,25 @@ impl Kills {
             *at <= now && now.since(*at) <= GROWTH_WAITS && allocation < *size * FULL
         });
         killed
+    }
+
+    /// Asks for no more than the `configured` size once the guest has stayed idle after its kill.
+    pub(crate) fn follow_idle_guest(
+        &mut self,
+        now: Moment,
+        usage: &Usage,
+        allocation: Size,
+        configured: Size,
+    ) {
+        let is_idle =
+            self.calm.is_some() && usage.need() < allocation * (NEARLY_FULL - DROP_OF_KILL);
+        if let Some((at, size)) = &mut self.growth
+            && is_idle
+            && now.since(*at) > IDLE_GROWTH_WAITS
+        {
+            *size = configured.min(*size);
+        }
+        self.growth.take_if(|(_, size)| allocation >= *size * FULL);
     }
 
     /// Forgets the previous usage, so that the next reading does not look like a drop.
@@ -120,8 +150,8 @@ impl Kills {
         killed_below.is_some_and(|below| need <= below)
     }
 
-    /// Whether usage dropped as it does after a kill. A spike counts as the usage before.
-    fn dropped_from_full(&mut self, usage: &Usage, allocation: Size) -> bool {
+    /// Whether usage dropped as it does after a kill. A spike counts as the usage before. The need `has_rested` until now, or not.
+    fn dropped_from_full(&mut self, usage: &Usage, allocation: Size, has_rested: bool) -> bool {
         let need = usage.need();
         let Some((before, held)) = self.before.replace((need, allocation)) else {
             return false;
@@ -134,11 +164,13 @@ impl Kills {
         };
         // The node does not see memory that the guest's kernel reserves without writing to it.
         let spike = Size::from(usage.spike.unwrap_or_default());
-        // A peak that the guest has held was a job that fitted, and has ended. The node's figure includes QEMU's own memory.
+        // A peak that the guest has held was a job that fitted, and has ended.
         let was_held = self
             .steady_peak
             .is_some_and(|(peak, _)| spike <= peak + reserve);
+        let has_fitted = has_rested && held - before >= STILL_FREE.into();
         held == allocation
-            && (dropped_from(before, reserve) || !was_held && dropped_from(spike, reserve * 2.0))
+            && (!has_fitted && dropped_from(before, reserve)
+                || !was_held && dropped_from(spike, reserve * 2.0))
     }
 }

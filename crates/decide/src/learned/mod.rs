@@ -20,11 +20,12 @@ mod lead;
 mod manual_edit_hold;
 mod node_usage;
 mod offline_vcpus;
+mod recent_need;
 mod resource;
 mod rise;
 mod stops;
 mod transfer;
-mod virtio_mem;
+pub(crate) mod virtio_mem;
 
 pub(crate) use backoff::Failures;
 pub(crate) use balloon::{BalloonState, boots, has_ceiling, size_at_start, size_for_file};
@@ -202,6 +203,13 @@ impl Learned {
             for by_method in [&mut vm.methods, &mut vm.shrinks] {
                 by_method.retain(|_, failures| !failures.ended_before(started));
             }
+        }
+    }
+
+    /// Lets the next shrink of `method` follow at once.
+    pub(super) fn forget_failed_shrinks(&mut self, vm: VmId, method: Method) {
+        if let Some(vm) = self.vms.get_mut(&vm) {
+            vm.shrinks.remove(&method);
         }
     }
 

@@ -10,6 +10,7 @@ use super::cache_growth::{CacheGrowth, CacheReads};
 use super::kills::Kills;
 use super::lead::Lead;
 use super::offline_vcpus::OfflineVcpus;
+use super::recent_need::RecentNeed;
 use super::virtio_mem::Plugging;
 use super::{BalloonState, Rise};
 use crate::policy;
@@ -72,6 +73,9 @@ pub(crate) struct ResourceLearned {
     /// Whether the guest uses its virtio-mem device. Empty for CPU.
     #[serde(default, skip_serializing_if = "Plugging::is_empty")]
     pub(crate) virtio_mem: Plugging,
+    /// What a grown VM gets again at its next boot. Empty for CPU.
+    #[serde(default, skip_serializing_if = "RecentNeed::is_empty")]
+    pub(crate) recent_need: RecentNeed,
     /// The target of the balloon or of the memory limit. Empty for CPU.
     #[serde(default, skip_serializing_if = "BalloonState::is_empty")]
     pub(crate) balloon: BalloonState,

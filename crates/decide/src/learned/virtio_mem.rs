@@ -7,7 +7,9 @@
 //! | plugged memory that is offline | lets the guest agent bring it online |
 //! | failed | leaves only the test, so that it sees a later success |
 //! | less than the request, as after a migration or a save | repeats the request |
-//! | more than the request, and has stopped unplugging | requests what it has |
+//! | less than the request for long | reports that the driver has stalled, until it plugs again |
+//! | stopped unplugging, and the guest's need fits its `memory` | marks a rest with [`VirtioMem::REST`] |
+//! | stopped unplugging in a guest that needs more | requests what it has |
 //!
 //! The test also runs beside a balloon at rest, because a VM can be reduced from its boot on. It is no part of the size, so the balloon
 //! offsets nothing.
@@ -58,6 +60,22 @@ struct Boot {
     suspected: Option<(PlugFault, Moment)>,
     first_visit: Option<Moment>,
     visited: Option<Moment>,
+    /// The device at the last reading, and whether the last change of its request has lowered it.
+    device: VirtioMem,
+    is_lowered: bool,
+    /// Whether the settings or a pause rule the test out.
+    is_exempt: bool,
+}
+
+/// What the decision knows about a VM beside its device.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Circumstances {
+    /// Whether the VM may grow through the device.
+    pub(crate) may_grow: bool,
+    /// Whether its `memory` alone would leave the guest its need and its minimum.
+    pub(crate) fits_memory: bool,
+    /// The time for which its size has not changed.
+    pub(crate) rested: Duration,
 }
 
 impl Plugging {
@@ -67,6 +85,7 @@ impl Plugging {
 
     /// Follows the reading of `vm` at `now`.
     pub(crate) fn record_reading(&mut self, vm: &VmView, now: Moment) {
+        let was_stalled = self.fault_for(FAILS_AFTER, now) == Some(PlugFault::Stalled);
         let (memory, boot) = (&vm.memory, &mut self.boot);
         let uptime = vm.uptime.get().unwrap_or(boot.uptime);
         // A reset removes the statistics.
@@ -81,6 +100,10 @@ impl Plugging {
         ) else {
             return;
         };
+        let before = std::mem::replace(&mut boot.device, device);
+        if device.requested != before.requested {
+            boot.is_lowered = device.requested < before.requested;
+        }
         let actual = memory.balloon.actual.get().unwrap_or_default();
         let moved = match boot.balloon {
             Some((last, moved)) if last == actual => moved,
@@ -98,6 +121,7 @@ impl Plugging {
             _ if device.plugged == Mib::ZERO => None,
             _ if memory.offline > Some(Mib::ZERO) => Some(false),
             // Only the kernel's own data keep a remainder plugged.
+            _ if device.rest() > VirtioMem::REST => Some(true),
             _ if device.requested == Mib::ZERO => {
                 (device.plugged != VirtioMem::TEST).then_some(true)
             }
@@ -109,12 +133,14 @@ impl Plugging {
         };
         boot.works = is_online.unwrap_or(boot.works);
 
-        // QEMU plugs nothing during a migration or a save.
-        let is_ignored =
-            device.requested > Mib::ZERO && device.plugged == Mib::ZERO && vm.lock.is_none();
-        let fault = match is_online {
-            Some(false) => Some(PlugFault::Offline),
-            _ => (is_ignored && !boot.works).then_some(PlugFault::NoDriver),
+        let is_unanswered = device.requested > device.plugged && !is_busy(vm);
+        let fault = if is_online == Some(false) {
+            Some(PlugFault::Offline)
+        } else if device.plugged == Mib::ZERO && !boot.works {
+            is_unanswered.then_some(PlugFault::NoDriver)
+        } else {
+            let has_moved = device.plugged != before.plugged;
+            ((is_unanswered || was_stalled) && !has_moved).then_some(PlugFault::Stalled)
         };
         let since = boot
             .suspected
@@ -127,11 +153,26 @@ impl Plugging {
         (now.since(since) >= time).then_some(fault)
     }
 
-    /// The reason why the guest does not use plugged memory, if that is certain.
-    pub(crate) fn failure(&self, now: Moment) -> Option<FailedPlug> {
+    /// Whether the guest gets no more memory from the device. A stalled driver does, because only a request shows that it works again.
+    pub(crate) fn has_failed(&self, now: Moment) -> bool {
+        self.fault_for(FAILS_AFTER, now)
+            .is_some_and(|fault| fault != PlugFault::Stalled)
+    }
+
+    /// The reason why the guest cannot count on the device.
+    pub(crate) fn doubt(&self, now: Moment) -> Option<FailedPlug> {
+        let boot = self.boot;
+        let is_untested = !boot.works && !boot.is_exempt && boot.device.growth() == Mib::ZERO;
+        self.failure(now).or(is_untested.then_some(FailedPlug {
+            fault: PlugFault::Untested,
+            is_lasting: false,
+        }))
+    }
+
+    fn failure(&self, now: Moment) -> Option<FailedPlug> {
         let fault = self.fault_for(FAILS_AFTER, now)?;
-        // A lock, a pause or a lost quorum keeps the guest agent from bringing memory online.
-        let was_tried = fault == PlugFault::NoDriver
+        // A lock or a pause keeps the guest agent from bringing memory online.
+        let was_tried = fault != PlugFault::Offline
             || self
                 .boot
                 .first_visit
@@ -142,29 +183,36 @@ impl Plugging {
         })
     }
 
-    /// The next step for the device of `vm`, which `may_grow` by it or not, and whose size has `rested` for this long.
+    /// The next step for the device of `vm`.
     pub(crate) fn next_step(
         &mut self,
         vm: &VmView,
-        may_grow: bool,
-        rested: Duration,
+        Circumstances {
+            may_grow,
+            fits_memory,
+            rested,
+        }: Circumstances,
         now: Moment,
     ) -> Option<VirtioMemStep> {
         let device = vm.memory.virtio_mem?;
-        let (has_failed, boot) = (self.failure(now).is_some(), self.boot);
-        let is_offline = self.fault_for(SHOWS_WITHIN, now) == Some(PlugFault::Offline);
+        self.boot.is_exempt = !may_grow;
+        let (has_failed, boot) = (self.has_failed(now), self.boot);
+        let fault = self.fault_for(SHOWS_WITHIN, now);
+        let is_offline = fault == Some(PlugFault::Offline);
         self.leaves_offline |= is_offline;
-        let pause = if has_failed {
+        let pause = if self.failure(now).is_some() {
             VISITS_RARELY
         } else {
             VISITS_EVERY
         };
-        let is_visit_due = boot
-            .visited
-            .map_or(self.leaves_offline && !boot.works, |at| {
-                is_offline && now.since(at) >= pause
-            });
-        if may_grow && is_visit_due && vm.lock.is_none() {
+        // The driver also stops when much of its memory is offline.
+        let can_help =
+            is_offline || fault == Some(PlugFault::Stalled) && device.plugged > Mib::ZERO;
+        let is_visit_due = match boot.visited {
+            Some(at) => can_help && now.since(at) >= pause,
+            None => can_help || self.leaves_offline,
+        };
+        if may_grow && is_visit_due && matches!(vm.lock.as_deref(), None | Some("backup")) {
             self.boot.first_visit.get_or_insert(now);
             self.boot.visited = Some(now);
             return Some(VirtioMemStep::BringOnline);
@@ -187,15 +235,21 @@ impl Plugging {
             } else {
                 return None;
             }
+        } else if requested == VirtioMem::REST {
+            (plugged < VirtioMem::REMAINDER).then_some(Mib::ZERO)?
         } else if has_failed && device.growth() <= vm.memory.offline.unwrap_or_default() {
             VirtioMem::TEST
         } else if requested > plugged {
             requested
         } else if device.growth() > requested && rested >= AT_REST {
-            plugged
+            // After a scale-up, a rest would only take back the size that was asked for.
+            if fits_memory && boot.is_lowered && !is_busy(vm) {
+                VirtioMem::REST
+            } else {
+                plugged
+            }
         } else {
-            let may_test =
-                may_grow && vm.lock.is_none() && !vm.memory.auto_ballooning().can_lower();
+            let may_test = may_grow && !is_busy(vm) && !vm.memory.auto_ballooning().can_lower();
             (may_test && !boot.works && requested == Mib::ZERO && boot.total.is_some())
                 .then_some(VirtioMem::TEST)?
         };
@@ -204,4 +258,8 @@ impl Plugging {
             to,
         })
     }
+}
+
+fn is_busy(vm: &VmView) -> bool {
+    vm.lock.as_deref().is_some_and(VirtioMem::is_busy_under)
 }

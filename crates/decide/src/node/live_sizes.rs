@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use vm_autoscale_model::{
     Change, FileUpdate, GuestKind, Hold, LiveSize, Method, Mib, Moment, Reason, Reclaimed,
-    Resource, SetBy, Size, Snapshot, VmView,
+    Resource, SetBy, Size, Snapshot, VirtioMem, VirtioMemStep, VmView,
 };
 
 use super::memory::NodeMemory;
@@ -18,6 +18,7 @@ use crate::guest::absence::is_killed_first;
 use crate::guest::live::{check_growth, known_configured_size, memory_method, needs_more};
 use crate::guest::methods::{UsableMethod, usable_method};
 use crate::guest::proposal::Proposal;
+use crate::learned::virtio_mem::Circumstances;
 use crate::learned::{Learned, ResourceLearned, has_ceiling, size_at_start, size_for_file};
 use crate::tuning::{AT_REST, REPEATS_TARGET};
 
@@ -123,9 +124,20 @@ pub(crate) fn live_sizes(
         if let Some(vm) = vm.filter(|vm| vm.memory.virtio_mem.is_some()) {
             let may_grow = proposal.may_plug && check_growth(vm, snapshot).is_ok();
             let state = learned.state_mut(vm.id, Resource::Memory);
-            let step = state
-                .virtio_mem
-                .next_step(vm, may_grow, state.balloon.rested(now), now);
+            let least = proposal.least_size.map_or(Size::INFINITE, Size::from);
+            let circumstances = Circumstances {
+                may_grow,
+                fits_memory: least <= vm.memory.configured.into() && !proposal.rises,
+                rested: state.balloon.rested(now),
+            };
+            let step = state.virtio_mem.next_step(vm, circumstances, now);
+            if let Some(VirtioMemStep::Request {
+                to: VirtioMem::REST,
+                ..
+            }) = step
+            {
+                learned.forget_failed_shrinks(vm.id, Method::VirtioMem);
+            }
             all.virtio_mem.extend(step.map(|step| (vm.id, step)));
         }
     }

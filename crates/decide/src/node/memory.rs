@@ -168,7 +168,9 @@ impl Managed {
             memory.resident.get()
         };
         let occupied = Size::from(resident.unwrap_or_default());
-        let untouched = (current.max(target) - occupied).max(Size::ZERO);
+        // The guest can fill a rest beyond its size.
+        let rest = Size::from(memory.virtio_mem.unwrap_or_default().rest());
+        let untouched = (current.max(target) + rest - occupied).max(Size::ZERO);
         let configured = Size::from(vm.configured_options.most_memory());
 
         self.occupied += occupied;
@@ -523,7 +525,7 @@ fn failed_plugs(snapshot: &Snapshot, learned: &Learned, now: Moment) -> BTreeMap
             learned
                 .state(vm.id, Resource::Memory)
                 .virtio_mem
-                .failure(now)?,
+                .doubt(now)?,
         ))
     };
     vms.filter_map(failure).collect()

@@ -61,7 +61,7 @@ fn scale_ups(mut harness: Harness, minutes: u64) -> Vec<f64> {
 }
 
 #[test]
-fn with_every_policy_a_guest_grows_by_half_within_ten_minutes_after_a_kill() {
+fn with_every_policy_a_guest_grows_by_half_after_a_kill_unless_it_stays_idle() {
     for policy in POLICIES {
         for pressure_event in [
             PressureEvent::Counter,
@@ -70,12 +70,12 @@ fn with_every_policy_a_guest_grows_by_half_within_ten_minutes_after_a_kill() {
         ] {
             let harness = || after(pressure_event, policy, Mib::gib(8));
             assert_eq!(
-                scale_ups(harness(), 9),
+                scale_ups(harness(), 1),
                 [12_288.0],
                 "{policy}, {pressure_event:?}"
             );
             assert_eq!(
-                scale_ups(harness(), 11),
+                scale_ups(harness(), 2),
                 [0.0; 0],
                 "{policy}, {pressure_event:?}"
             );
@@ -111,14 +111,46 @@ fn a_drop_is_no_kill_if_the_guest_counts_its_kills() {
 }
 
 #[test]
-fn a_guest_with_a_kill_at_its_maximum_does_not_fit() {
+fn a_guest_with_a_kill_at_its_maximum_does_not_fit_until_it_has_stayed_idle() {
     for policy in POLICIES {
         let mut harness = after(PressureEvent::Counter, policy, Mib::gib(16));
-        harness.snapshot = later(harness.snapshot, Duration::from_secs(120));
-        let reason = harness.reason(101, Resource::Memory);
-        let wants_more = matches!(reason, Reason::AtMax { .. } | Reason::AtCeiling { .. });
-        assert!(wants_more, "{policy}: {reason:?}");
+        harness.snapshot = later(harness.snapshot, Duration::from_secs(60));
+        let wants_more = |harness: &mut Harness| {
+            let reason = harness.reason(101, Resource::Memory);
+            matches!(reason, Reason::AtMax { .. } | Reason::AtCeiling { .. })
+        };
+        assert!(wants_more(&mut harness), "{policy}");
+        harness.snapshot = later(harness.snapshot, Duration::from_secs(60));
+        assert!(!wants_more(&mut harness), "{policy}");
     }
+}
+
+#[test]
+fn the_scale_up_after_a_kill_waits_ten_minutes_for_a_busy_guest_and_for_a_reduced_one() {
+    for (configured, need) in [(8, 6300), (16, 3000)] {
+        let first = |minutes| {
+            let mut harness = after(PressureEvent::Counter, PolicyKind::Adaptive, Mib::gib(8));
+            harness.vm(101).configured_options.balloon = Some(Mib::gib(configured));
+            harness.vm(101).memory.need = memory_need(need);
+            scale_ups(harness, minutes).first().copied()
+        };
+        assert_eq!(first(9), Some(12_288.0));
+        assert_ne!(first(11), Some(12_288.0));
+    }
+}
+
+#[test]
+fn a_job_that_has_rested_close_to_the_maximum_was_not_killed() {
+    let mut harness = Harness::with_vms([holding(101, Mib::gib(16), 16_100)]);
+    for _ in 0..20 {
+        harness.step();
+    }
+    harness.vm(101).memory.need = memory_need(3000);
+    let reason = harness.reason(101, Resource::Memory);
+    assert!(
+        !matches!(reason, Reason::AtMax { .. } | Reason::AtCeiling { .. }),
+        "{reason:?}"
+    );
 }
 
 #[test]

@@ -37,7 +37,7 @@ impl fmt::Display for OutcomeCause {
                 write!(f, "reached {} MiB instead of {} MiB", reached.0, wanted.0)
             }
             Self::Reached { reached, wanted } => write!(f, "reached {reached} instead of {wanted}"),
-            Self::StillMoving { reached } => write!(f, "the balloon has reached {reached} and is still moving"),
+            Self::StillMoving { reached } => write!(f, "the guest has {reached} and is still on its way"),
             Self::StaysPlugged(size) => write!(f, "the guest's kernel cannot give up {size} now; the agent tries again later"),
             Self::TargetIgnored => f.write_str("QEMU has the new target, but the guest's driver has not followed it"),
             Self::GuestSilent => f.write_str("QEMU has the new target, but the guest reboots or does not answer"),

@@ -38,6 +38,7 @@ macro_rules! just_changed {
             | Reason::CutShort { .. }
             | Reason::LastChange { .. }
             | Reason::JustStarted
+            | Reason::NeededBeforeBoot { .. }
             | Reason::TestsVcpus
             | Reason::UnderMemoryPressure { .. }
             | Reason::CacheTooSmall { .. }
@@ -107,6 +108,7 @@ impl Reason {
                 why.sentence(kind, now)
             ),
             Self::JustStarted => format!("the {guest} was just started, so it grows towards its configured size"),
+            Self::NeededBeforeBoot { need } => format!("the VM boots, and needed {need} before it stopped"),
             Self::TestsVcpus => "tests whether the guest brings a new vCPU online, before any configured one is taken".to_owned(),
             Self::CutShort { why, wanted, by } => {
                 let asks = match why.as_ref() {

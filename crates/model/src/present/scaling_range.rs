@@ -106,7 +106,7 @@ impl ScalingRange {
         }
     }
 
-    /// The end of the sentence "Acts when …" if the decision has this `reason`, and a preparation or its power cycle is missing. The
+    /// The end of the sentence "Acts when …" if the decision has this `reason`, and a step towards the range is missing. The
     /// decision does not know which of these steps are done.
     pub fn acts_when(&self, reason: &Reason, vm: VmId) -> Option<String> {
         let is_stuck = matches!(
@@ -122,6 +122,9 @@ impl ScalingRange {
                 }
         );
         let first = match self.gap.as_ref().filter(|_| is_stuck)? {
+            Gap::UnusedVirtioMem { .. } => {
+                return Some("the guest uses its virtio-mem device".to_owned());
+            }
             Gap::PowerCycle { .. } => String::new(),
             Gap::PreparationDue => "the agent has prepared the VM, and ".to_owned(),
             Gap::NotPrepared { .. } | Gap::PreparationReverted => {
@@ -170,6 +173,10 @@ impl ScalingRange {
             format!(
                 "has its maximum of {max} (raise it with `{}.max`)",
                 self.resource.key()
+            )
+        } else if self.awaits_test {
+            format!(
+                "can reach the {max} that you allow if the guest passes the agent's test of virtio-mem"
             )
         } else if self.needs_udev_rule {
             format!("can reach the {max} that you allow if the guest brings new vCPUs online")

@@ -18,6 +18,10 @@ impl fmt::Display for PlugFault {
                 "the guest leaves plugged memory offline (qemu-guest-agent with `agent: 1`, or the kernel option \
                  memhp_default_state=online, would bring it online)"
             }
+            Self::Stalled => {
+                "the guest's driver for virtio-mem has stopped plugging memory (reboot the guest; `dmesg` in it can show the cause)"
+            }
+            Self::Untested => "the guest has not passed the test of its virtio-mem device yet",
         })
     }
 }

@@ -91,6 +91,7 @@ pub fn has_served(event: &EventKind) -> bool {
         done.change.reason.cause(),
         Reason::GetsBack { .. }
             | Reason::JustStarted
+            | Reason::NeededBeforeBoot { .. }
             | Reason::TestsVcpus
             | Reason::OutsideLimits { .. }
     );

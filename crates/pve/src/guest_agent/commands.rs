@@ -1,19 +1,23 @@
 //! The tasks of a guest agent, and the checks of its answers against the size of the VM.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
 
-use super::GuestAgentError::{self, Invalid};
+use super::GuestAgentError::{self, Failed, Invalid};
 use super::Plugged;
-use super::session::Session;
+use super::session::{FILE_EDITS, FILE_READS, Session};
 use crate::VmConfig;
 use vm_autoscale_model::Mib;
 
 /// The start of /proc/meminfo that has `MemTotal` and `MemAvailable`.
 const MEMINFO_BYTES: usize = 512;
+/// The length of the kernel's options on x86 (COMMAND_LINE_SIZE), and of a file with one word.
+const CMDLINE_BYTES: usize = 2048;
+const WORD_BYTES: usize = 32;
+/// Whether Linux brings new memory online, and in which zone.
+const AUTO_ONLINE: &str = "/sys/devices/system/memory/auto_online_blocks";
+const ONLINE_POLICY: &str = "/sys/module/memory_hotplug/parameters/online_policy";
 /// The smallest memory block of Linux on x86.
 const BLOCK: Mib = Mib(128);
 /// The blocks that holes in the address space can add.
@@ -25,11 +29,9 @@ pub(super) async fn memory_need(
     session: &mut Session,
     memory: Mib,
 ) -> Result<Mib, GuestAgentError> {
-    let encoded = session.read_file("/proc/meminfo", MEMINFO_BYTES).await?;
-    let bytes = STANDARD
-        .decode(encoded)
-        .map_err(|_| Invalid("it is not base 64"))?;
-    need_in(&String::from_utf8_lossy(&bytes), memory)
+    session.require(&FILE_READS).await?;
+    let meminfo = session.read_file("/proc/meminfo", MEMINFO_BYTES).await?;
+    need_in(&meminfo, memory)
 }
 
 /// The need of a VM with `memory`, from the text of its /proc/meminfo.
@@ -53,10 +55,34 @@ pub(super) fn most_memory(config: &VmConfig) -> Mib {
     config.memory + config.configured_options().virtio_mem
 }
 
-/// Lets the kernel bring each memory block online that is added from now on, until the guest reboots.
+/// Lets the kernel bring each memory block online that is added from now on, until the guest reboots. A choice of the guest's admin stays.
 pub(super) async fn keep_memory_online(session: &mut Session) -> Result<(), GuestAgentError> {
-    let policy = "/sys/devices/system/memory/auto_online_blocks";
-    session.write_file(policy, &STANDARD.encode("online")).await
+    session.require(&FILE_EDITS).await?;
+    if session.read_file(AUTO_ONLINE, WORD_BYTES).await?.trim() != "offline" {
+        return Ok(());
+    }
+    match choose_movable_zone(session).await {
+        // Linux has that policy since 5.15.
+        Ok(()) | Err(Failed(..)) => {}
+        Err(why) => return Err(why),
+    }
+    session.write_file(AUTO_ONLINE, "online").await
+}
+
+/// Lets the kernel keep its own data out of new memory, as far as it has enough other memory. Such data would prevent an unplug
+/// (Documentation/admin-guide/mm/memory-hotplug.rst).
+async fn choose_movable_zone(session: &mut Session) -> Result<(), GuestAgentError> {
+    let options = session.read_file("/proc/cmdline", CMDLINE_BYTES).await?;
+    if has_chosen_zone(&options) {
+        return Ok(());
+    }
+    session.write_file(ONLINE_POLICY, "auto-movable").await
+}
+
+/// Whether the `options` of a kernel say in which zone new memory goes.
+fn has_chosen_zone(options: &str) -> bool {
+    let options = options.replace('-', "_");
+    options.contains("memory_hotplug.online_policy") || options.contains("movable_node")
 }
 
 pub(super) async fn bring_online(
@@ -107,6 +133,15 @@ pub(super) async fn bring_online(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_zone_in_the_options_of_the_kernel_is_the_choice_of_the_admin() {
+        assert!(!has_chosen_zone("root=/dev/sda1 ro quiet\n"));
+        assert!(has_chosen_zone(
+            "ro memory-hotplug.online-policy=contig-zones"
+        ));
+        assert!(has_chosen_zone("movable_node ro"));
+    }
 
     #[test]
     fn the_need_includes_the_reserve_of_the_kernel_and_fits_the_vm() {

@@ -11,6 +11,8 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
@@ -37,6 +39,9 @@ const OPEN: &str = "guest-file-open";
 const READ: &str = "guest-file-read";
 const WRITE: &str = "guest-file-write";
 const CLOSE: &str = "guest-file-close";
+/// The commands that a caller requires before it reads files, or reads and writes them.
+pub(super) const FILE_READS: [&str; 3] = [OPEN, READ, CLOSE];
+pub(super) const FILE_EDITS: [&str; 4] = [OPEN, READ, WRITE, CLOSE];
 
 pub(super) struct Session {
     stream: BufReader<Take<UnixStream>>,
@@ -182,7 +187,7 @@ impl Session {
         self.answer(&request).await
     }
 
-    /// The first `count` bytes of a file in the guest, in base 64.
+    /// The first `count` bytes of a file in the guest.
     pub(super) async fn read_file(
         &mut self,
         path: &str,
@@ -193,7 +198,6 @@ impl Session {
             #[serde(rename = "buf-b64")]
             encoded: String,
         }
-        self.require(&[OPEN, READ, CLOSE]).await?;
         let handle: u64 = self.call(OPEN, json!({"path": path, "mode": "r"})).await?;
         // With both requests in one write, the agent closes the file also if its answer comes too late.
         let read = Request::new(READ, &json!({"handle": handle, "count": count}));
@@ -202,17 +206,22 @@ impl Session {
             .await?;
         let read = self.answer::<Read>(&read).await;
         let closed = self.answer::<IgnoredAny>(&close).await;
-        read.and_then(|read| closed.map(|_| read.encoded))
+        let encoded = read?.encoded;
+        closed?;
+        let bytes = STANDARD
+            .decode(encoded)
+            .map_err(|_| Invalid("it is not base 64"))?;
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
-    /// Replaces the content of a file in the guest with `encoded`, which is in base 64.
+    /// Replaces the content of a file in the guest with `text`.
     pub(super) async fn write_file(
         &mut self,
         path: &str,
-        encoded: &str,
+        text: &str,
     ) -> Result<(), GuestAgentError> {
-        self.require(&[OPEN, WRITE, CLOSE]).await?;
         let handle: u64 = self.call(OPEN, json!({"path": path, "mode": "w"})).await?;
+        let encoded = STANDARD.encode(text);
         let write = Request::new(WRITE, &json!({"handle": handle, "buf-b64": encoded}));
         let close = Request::new(CLOSE, &json!({"handle": handle}));
         self.send(format!("{}{}", write.text, close.text).as_bytes())

@@ -125,8 +125,9 @@ impl Answers {
         let total = self.guest_stats.as_ref().ok()?.as_ref()?.total?;
         let (balloon, memory) = ((*self.balloon.as_ref().ok()?)?, *self.memory.as_ref().ok()?);
         let is_at_rest = self.status.as_ref().ok()?.running
-            && total <= balloon.actual + memory.growth()
-            && (memory.virtio_mem).is_none_or(|it| it.requested == it.growth());
+            && total <= balloon.actual + memory.growth() + memory.rest()
+            && (memory.virtio_mem)
+                .is_none_or(|it| it.requested == it.growth() || it.rest() > Mib::ZERO);
         is_at_rest.then_some(AtRest {
             total,
             balloon,
@@ -281,6 +282,11 @@ impl MemorySize {
     /// See [`VirtioMem::growth`].
     pub fn growth(self) -> Mib {
         self.virtio_mem.map_or(Mib::ZERO, VirtioMem::growth)
+    }
+
+    /// See [`VirtioMem::rest`].
+    pub fn rest(self) -> Mib {
+        self.virtio_mem.map_or(Mib::ZERO, VirtioMem::rest)
     }
 }
 

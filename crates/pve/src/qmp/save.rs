@@ -86,7 +86,7 @@ impl<'a> HeldMonitor<'a> {
         opened.map(|connection| Self { socket, connection })
     }
 
-    /// The most growth that the VM can have while the returned limit lasts. `None` without our device.
+    /// The most growth that the VM can have while the returned limit lasts, with its rest. `None` without our device.
     ///
     /// # Errors
     /// QEMU gave no valid answer in time.
@@ -94,7 +94,7 @@ impl<'a> HeldMonitor<'a> {
         let memory = with_devices(&mut self.connection, Mib::ZERO).await?;
         Ok(memory.virtio_mem.map(|device| {
             let most = device.requested.max(device.plugged).max(VirtioMem::TEST);
-            let growth = device.growth().max(device.requested_growth());
+            let growth = device.growth().max(device.requested_growth()) + device.rest();
             (growth, PlugLimit::new(self.socket, most))
         }))
     }

@@ -89,6 +89,26 @@ pub async fn save_status(socket: &Path) -> QueryResult<SaveStatus> {
     parse_answer(query(socket, "query-savevm").await)
 }
 
+/// Whether the QEMU at `socket` is writing a backup (pve-qemu: pve-backup.c: qmp_query_backup).
+///
+/// # Errors
+/// As [`query_vcpus`]. Only the QEMU of Proxmox VE has this query.
+pub(crate) async fn writes_backup(socket: &Path) -> QueryResult<bool> {
+    let answer: serde_json::Value = parse_answer(query(socket, "query-backup").await)?;
+    Ok(answer["status"] == "active")
+}
+
+/// Whether the guest of the QEMU at `socket` has yet to open the port of its guest agent (QemuServer.pm: config_to_command).
+///
+/// # Errors
+/// As [`query_vcpus`].
+pub(crate) async fn is_guest_agent_port_closed(socket: &Path) -> QueryResult<bool> {
+    let ports: Vec<serde_json::Value> = parse_answer(query(socket, "query-chardev").await)?;
+    let is_closed =
+        |port: &serde_json::Value| port["label"] == "qga0" && port["frontend-open"] == false;
+    Ok(ports.iter().any(is_closed))
+}
+
 /// Leads the guest of the QEMU at `socket` towards `size`, unless the memory that it has is outside of `expected`. Returns that memory.
 ///
 /// The balloon gets its target as from pvestatd (pvestatd.pm: auto_ballooning). With virtio-mem, see [`VirtioMem::commands_for`].
@@ -109,19 +129,18 @@ pub async fn set_size(
         if !expected.contains(&has) {
             return Ok(has);
         }
-        let commands = match device {
-            Some(device) => device.commands_for(
-                size,
-                actual,
-                query_memory_size(&mut connection).await?.total(),
-            ),
-            None => SizeCommands {
-                balloon: Some(size),
-                request: None,
-            },
+        let mut commands = SizeCommands {
+            balloon: Some(size),
+            request: None,
         };
-        if let Some(size) = commands.request {
-            request(&mut connection, size).await?;
+        if device.is_some() {
+            let memory = query_memory_size(&mut connection).await?;
+            if let Some(device) = memory.virtio_mem {
+                commands = device.commands_for(size, actual, memory.total());
+            }
+            if let Some(size) = commands.request {
+                request(&mut connection, memory, size).await?;
+            }
         }
         if let Some(size) = commands.balloon {
             let target = format!(r#"{{"value":{}}}"#, size.bytes());
@@ -139,10 +158,11 @@ pub async fn set_size(
 pub async fn replace_request(socket: &Path, from: Mib, to: Mib) -> QueryResult<()> {
     let visit = |limit| async move {
         let mut connection = open(socket, limit).await?;
-        match query_device(&mut connection).await? {
-            Some(device) if device.requested == from => request(&mut connection, to).await,
-            _ => Ok(()),
+        let memory = query_memory_size(&mut connection).await?;
+        if memory.virtio_mem.is_some_and(|it| it.requested == from) {
+            request(&mut connection, memory, to).await?;
         }
+        Ok(())
     };
     until_whole(visit, Result::is_ok).await
 }
@@ -151,7 +171,19 @@ async fn query_device(connection: &mut Connection<'_>) -> QueryResult<Option<Vir
     Ok(with_devices(connection, Mib::ZERO).await?.virtio_mem)
 }
 
-async fn request(connection: &mut Connection<'_>, size: Mib) -> QueryResult<()> {
+async fn request(
+    connection: &mut Connection<'_>,
+    memory: MemorySize,
+    size: Mib,
+) -> QueryResult<()> {
+    let device = memory.virtio_mem.unwrap_or_default();
+    if let Some(opening) = device.opening_request(size, memory.base) {
+        set_request(connection, opening).await?;
+    }
+    set_request(connection, size).await
+}
+
+async fn set_request(connection: &mut Connection<'_>, size: Mib) -> QueryResult<()> {
     connection.renew_if_slow().await;
     let size = PlugLimit::apply(connection.socket, size);
     let (id, bytes) = (crate::virtio_mem::ID, size.bytes());

@@ -160,7 +160,7 @@ impl Executor {
             raise(world, keeps.vm, keeps.size.0 as i64);
         }
         for &(vm, step) in &reclaimed.virtio_mem {
-            let may_visit = !world.files.lacks_quorum && !world.has(Trouble::Pause);
+            let may_visit = !world.has(Trouble::Pause);
             let qemu = world.vm_mut(vm.get()).qemu.as_mut();
             match (qemu.and_then(|qemu| qemu.virtio_mem.as_mut()), step) {
                 (Some(device), VirtioMemStep::BringOnline) if may_visit => device.bring_online(),

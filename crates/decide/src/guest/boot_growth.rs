@@ -1,0 +1,71 @@
+//! Gives a booting VM the growth that it needed before it stopped. A service that takes its memory at its start is faster than any
+//! scale-up, and one that sizes itself reads the total only once.
+//!
+//! QEMU keeps the request until the driver loads, so the scale-up does not wait for the guest's first statistics.
+
+use vm_autoscale_model::{
+    Amount, CapabilityCause, Method, Mib, Mode, Reason, Resource, Size, VmView,
+};
+
+use super::Evaluation;
+use super::methods::{UsableMethod, measured_method};
+use super::proposal::Proposal;
+use super::range::Range;
+use crate::gates;
+use crate::learned::{Learned, boots, size_at_start};
+
+impl Evaluation<'_> {
+    /// Adds that scale-up to the `proposal` for the memory of `vm`, unless it has a change already.
+    pub(super) fn grow_at_boot(&self, vm: &VmView, proposal: &mut Proposal, learned: &Learned) {
+        let need = learned.state(vm.id, Resource::Memory).recent_need.peak();
+        if need == Mib::ZERO || proposal.target.is_some() {
+            return;
+        }
+        let Some(method) = self.method_at_boot(vm, learned) else {
+            return;
+        };
+        let least = Size::from(need + gates::margin(vm, need));
+        let by_policy = Some(self.size_for_need(vm, need.into())).filter(|it| *it < Size::INFINITE);
+        let range = Range::within_limits(&self.limits(vm, &method), &method, method.ceiling);
+        let to = method.stop_for(by_policy.unwrap_or(least)).min(range.top);
+        // Mere headroom is not worth a change.
+        if !method.grows_to(least.min(to)) {
+            return;
+        }
+        let Ok(to) = self.grow(vm, &method, to, true, learned) else {
+            return;
+        };
+        proposal.verdict.method = Some(Method::VirtioMem);
+        proposal.adjustment_if_refused = proposal.adjustment.take().map(Box::new);
+        proposal.surplus = None;
+        let need = Amount::Memory(need);
+        proposal.set_target(method, to, Reason::NeededBeforeBoot { need });
+    }
+
+    /// The device of a VM that boots, may grow through it, and has had no change of its memory since its start.
+    fn method_at_boot(&self, vm: &VmView, learned: &Learned) -> Option<UsableMethod> {
+        let (memory, settings) = (&vm.memory, self.vm_settings());
+        let state = learned.state(vm.id, Resource::Memory);
+        let is_allowed = settings.mode == Mode::Auto
+            && !self.has_opted_out
+            && settings.uses(Method::VirtioMem, &vm.configured_options);
+        let is_unchanged = boots(vm)
+            && state.last_change < Some(self.now - vm.uptime.get()?)
+            && memory.requested_size().is_none()
+            && vm.running_changes.is_empty();
+        let obstacle = vm.can.virtio_mem.as_ref()?.obstacle();
+        let can_plug = matches!(obstacle, None | Some(CapabilityCause::NoDriver))
+            && !state.virtio_mem.has_failed(self.now)
+            && !memory.auto_ballooning().can_lower()
+            && size_at_start(vm) >= memory.configured
+            && memory.is_balloon_empty();
+        if !(is_allowed && is_unchanged && can_plug) {
+            return None;
+        }
+        let method = measured_method(vm.method(Method::VirtioMem)?, self.now, self.oldest).ok()?;
+        Some(UsableMethod {
+            ceiling: (memory.configured + memory.virtio_mem?.most).into(),
+            ..method
+        })
+    }
+}
