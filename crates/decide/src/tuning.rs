@@ -60,9 +60,9 @@ pub(crate) const FAST_RISE: f64 = 150.0;
 pub(crate) const STEADY_PEAK_COUNTS: Duration = Duration::from_secs(120);
 /// The time for which the scale-up after a kill waits while it is blocked, or while the node lacks the guest's configured memory.
 pub(crate) const GROWTH_WAITS: Duration = Duration::from_secs(600);
-/// The same for memory above the configured size, if the need has not returned since the kill.
+/// The same for a grown guest whose need has not returned since the kill.
 pub(crate) const IDLE_GROWTH_WAITS: Duration = Duration::from_secs(90);
-/// The same if the node refuses that memory. Balloons free what they can in this time.
+/// The same for memory above the configured size that the node refuses. Balloons free what they can in this time.
 pub(crate) const REFUSED_GROWTH_WAITS: Duration = Duration::from_secs(10);
 /// The time for which a counted kill waits for the confirmation of the node, whose readings are 5 s apart.
 pub(crate) const CONFIRMED_WITHIN: Duration = Duration::from_secs(15);

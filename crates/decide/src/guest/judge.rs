@@ -212,6 +212,12 @@ impl Evaluation<'_> {
                         let beyond = size.max(range.top + method.grain().min(range.top));
                         range.reason_to_stay(&method, beyond)
                     }
+                    None if matches!(reason, Reason::AtMax { .. } | Reason::AtCeiling { .. })
+                        && state.kills.is_some_and(|kills| kills.is_idle()) =>
+                    {
+                        proposal.verdict.wanted = Some(method.amount(method.allocation));
+                        Reason::Fits
+                    }
                     _ if matches!(reason, Reason::Fits | Reason::AtMin { .. }) => {
                         at_rest.unwrap_or(reason)
                     }

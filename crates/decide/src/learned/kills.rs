@@ -38,6 +38,8 @@ pub(crate) struct Kills {
     /// The first and the last reading since the need has stopped rising.
     #[serde(skip)]
     calm: Option<(Moment, Moment)>,
+    #[serde(skip)]
+    is_idle: bool,
 }
 
 impl Kills {
@@ -91,7 +93,8 @@ impl Kills {
         killed
     }
 
-    /// Asks for no more than the `configured` size once the guest has stayed idle after its kill.
+    /// Ends the scale-up of a grown guest that has stayed idle after its kill. Up to its `configured` size, the scale-up keeps waiting: that
+    /// keeps the memory of the guest from being reclaimed before its program starts again.
     pub(crate) fn follow_idle_guest(
         &mut self,
         now: Moment,
@@ -99,15 +102,19 @@ impl Kills {
         allocation: Size,
         configured: Size,
     ) {
-        let is_idle =
-            self.calm.is_some() && usage.need() < allocation * (NEARLY_FULL - DROP_OF_KILL);
-        if let Some((at, size)) = &mut self.growth
-            && is_idle
-            && now.since(*at) > IDLE_GROWTH_WAITS
-        {
-            *size = configured.min(*size);
+        self.is_idle = self
+            .growth
+            .is_some_and(|(at, _)| now.since(at) > IDLE_GROWTH_WAITS)
+            && self.calm.is_some()
+            && usage.need() < allocation * (NEARLY_FULL - DROP_OF_KILL);
+        if self.is_idle && allocation * FULL > configured {
+            self.growth = None;
         }
-        self.growth.take_if(|(_, size)| allocation >= *size * FULL);
+    }
+
+    /// Whether the guest has stayed idle after its kill, so that the kill is no reason for a higher maximum.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.is_idle
     }
 
     /// Forgets the previous usage, so that the next reading does not look like a drop.

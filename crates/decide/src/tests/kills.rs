@@ -112,8 +112,9 @@ fn a_drop_is_no_kill_if_the_guest_counts_its_kills() {
 
 #[test]
 fn a_guest_with_a_kill_at_its_maximum_does_not_fit_until_it_has_stayed_idle() {
-    for policy in POLICIES {
+    for (policy, configured) in POLICIES.into_iter().flat_map(|it| [(it, 8), (it, 16)]) {
         let mut harness = after(PressureEvent::Counter, policy, Mib::gib(16));
+        harness.vm(101).configured_options.balloon = Some(Mib::gib(configured));
         harness.snapshot = later(harness.snapshot, Duration::from_secs(60));
         let wants_more = |harness: &mut Harness| {
             let reason = harness.reason(101, Resource::Memory);
@@ -127,7 +128,7 @@ fn a_guest_with_a_kill_at_its_maximum_does_not_fit_until_it_has_stayed_idle() {
 
 #[test]
 fn the_scale_up_after_a_kill_waits_ten_minutes_for_a_busy_guest_and_for_a_reduced_one() {
-    for (configured, need) in [(8, 6300), (16, 3000)] {
+    for (configured, need) in [(4, 6300), (16, 3000)] {
         let first = |minutes| {
             let mut harness = after(PressureEvent::Counter, PolicyKind::Adaptive, Mib::gib(8));
             harness.vm(101).configured_options.balloon = Some(Mib::gib(configured));
