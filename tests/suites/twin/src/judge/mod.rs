@@ -41,6 +41,8 @@ const PEAK_COUNTS: u32 = 3600;
 
 /// The seconds after a rise in which it explains a scale-up. One that follows a kill waits for ten minutes.
 const RISE_EXPLAINS: u32 = 660;
+/// The seconds before the stop of a VM in which a rise explains its growth at the next boot.
+const RISE_EXPLAINS_BOOT: u32 = 1260;
 
 /// The troubles in which the agent can return memory, but cannot reclaim any in time.
 const HINDRANCES: [Trouble; 5] = [
@@ -205,6 +207,9 @@ pub(crate) struct Judge {
     wrong_since: BTreeMap<(u32, Kind), u32>,
     /// The last second in which the next start of each VM had no `shares: 0`.
     without_shares: BTreeMap<u32, u32>,
+    /// The start of the QEMU of each running VM, and the second in which its previous one ended.
+    started: BTreeMap<u32, u32>,
+    ended: BTreeMap<u32, u32>,
     scale_ups: scale_ups::ScaleUps,
     excess: excess::Excess,
 }
@@ -224,6 +229,7 @@ impl Judge {
 
     /// Judges this second with its `events`, and runs the OOM killer of the host.
     pub(crate) fn watch(&mut self, world: &mut World<'_>, events: &[Event]) {
+        self.watch_stops(world);
         let now = world.now;
         let is_hindered = HINDRANCES.iter().any(|trouble| world.has(*trouble));
         self.stopped = world
@@ -292,6 +298,19 @@ impl Judge {
                 kind,
                 format!("the host kills guest {id}"),
             );
+        }
+    }
+
+    fn watch_stops(&mut self, world: &World<'_>) {
+        for vm in &world.vms {
+            let (id, started) = (vm.guest.id, vm.qemu.as_ref().map(|qemu| qemu.started));
+            let before = match started {
+                Some(at) => self.started.insert(id, at),
+                None => self.started.remove(&id),
+            };
+            if before.is_some() && before != started {
+                self.ended.insert(id, world.now);
+            }
         }
     }
 
@@ -435,9 +454,14 @@ impl Judge {
         // The overhead of a ceiling comes back with the configured size, however long ago the rise was.
         let is_overhead =
             change.to.value() <= (size + restored::overhead_of_ceiling(size) + 64) as f64;
+        let boots = matches!(change.reason.cause(), Reason::NeededBeforeBoot { .. });
+        let (needed_at, within) = match self.ended.get(&id).filter(|_| boots) {
+            Some(ended) => (*ended, RISE_EXPLAINS_BOOT),
+            None => (now, RISE_EXPLAINS),
+        };
         let is_rise = |event: &Event| {
             matches!(event.what, What::Rise { vm, .. } if vm == id)
-                && (is_overhead || now <= event.end() + RISE_EXPLAINS)
+                && (is_overhead || needed_at <= event.end() + within)
         };
         let size = size as f64;
         let is_constant = |at: &u32| *at > world.stirred + SETTLED && now < END;
