@@ -2,6 +2,8 @@
 //!
 //! Source: pve-qemu: savevm-async.c. Recording: savevm.txt.
 
+use std::io;
+use std::net::Shutdown;
 use std::path::Path;
 use std::time::Duration;
 
@@ -53,12 +55,24 @@ impl From<SaveInfo> for SaveStatus {
 
 /// A place in the queue of a monitor. QEMU serves no later client until it is dropped.
 #[derive(Debug)]
-pub struct Place(UnixStream);
+pub struct Place(Option<UnixStream>);
 
 impl Place {
     /// Takes a place without waiting for QEMU. `None` if the queue is full, or QEMU does not run.
     pub async fn take(socket: &Path) -> Option<Self> {
-        UnixStream::connect(socket).await.ok().map(Self)
+        let stream = UnixStream::connect(socket).await.ok()?;
+        Some(Self(Some(stream)))
+    }
+}
+
+impl Drop for Place {
+    /// Ends an unused connection in the ordinary way. With an unread greeting, the other side would get a reset.
+    fn drop(&mut self) {
+        if let Some(Ok(mut stream)) = self.0.take().map(UnixStream::into_std) {
+            // If these fail, the connection has ended already.
+            let _ = stream.shutdown(Shutdown::Both);
+            let _ = io::copy(&mut stream, &mut io::sink());
+        }
     }
 }
 
@@ -75,8 +89,8 @@ impl<'a> HeldMonitor<'a> {
     /// QEMU does not answer.
     pub async fn open(socket: &'a Path, place: Option<Place>) -> Result<Self, QmpError> {
         let deadline = Instant::now() + ANSWERS_WITHIN;
-        let mut opened = match place {
-            Some(Place(stream)) => Connection::over(stream, socket, ANSWERS_WITHIN).await,
+        let mut opened = match place.and_then(|mut place| place.0.take()) {
+            Some(stream) => Connection::over(stream, socket, ANSWERS_WITHIN).await,
             None => Connection::open(socket, ANSWERS_WITHIN).await,
         };
         while matches!(opened, Err(QmpError::Busy { .. })) && Instant::now() < deadline {
