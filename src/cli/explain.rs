@@ -314,6 +314,9 @@ fn resource_lines(vm: &VmState, state: &ResourceState, now: Moment) -> Vec<Strin
     {
         lines.push(format!("  policy     asks for {wanted}"));
     }
+    for bound in state.bounds.iter().filter(|bound| bound.overrules) {
+        lines.push(format!("  rule       {bound}"));
+    }
     let outlook = state
         .outlook
         .as_ref()

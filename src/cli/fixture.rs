@@ -42,6 +42,7 @@ fn resource(resource: Resource, method: Method, [need, has, min, max]: [f64; 4])
         outlook: None,
         peaks: Vec::new(),
         small_cache: None,
+        bounds: Vec::new(),
         last: None,
     }
 }

@@ -1,14 +1,15 @@
 //! Turns a snapshot into a plan: [`guest`] makes a proposal for each guest and resource, and [`crate::node`] grants them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use vm_autoscale_model::{Mib, Moment, Plan, Reason, Reclaimed, Resource, Settings, Snapshot};
 
+use crate::action::{self, Report};
 use crate::guest::learn::hold_methods_moved_by_hand;
-use crate::guest::proposal;
 use crate::learned::Learned;
 use crate::node::full_node::{full_node, memory_capacity};
 use crate::node::gaps::gaps;
+use crate::node::grant::{self, Grant};
 use crate::node::growth::short_ranges;
 use crate::node::live_sizes::live_sizes;
 use crate::node::memory::NodeMemory;
@@ -28,13 +29,14 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
         .as_ref()
         .map(NodeMemory::pressure)
         .unwrap_or_default();
-    let mut proposals = guest::proposals(snapshot, learned, settings, pressure, now);
+    let proposals = guest::proposals(snapshot, learned, settings, pressure, now);
 
+    let mut grants = Vec::from_iter(proposals.into_iter().map(Grant::new));
     let (mut of_cpu, mut of_memory): (Vec<_>, Vec<_>) =
-        (proposals.iter_mut()).partition(|p| p.verdict.resource == Resource::Cpu);
+        (grants.iter_mut()).partition(|g| g.standing().resource == Resource::Cpu);
     match &mut memory {
         Ok(memory) => memory_rule::apply(&mut of_memory, memory),
-        Err(why) => proposal::refuse_all(&mut of_memory, &Reason::Unmeasured { why: why.clone() }),
+        Err(why) => grant::refuse_all(&mut of_memory, &Reason::Unmeasured { why: why.clone() }),
     }
     let gaps = gaps(&of_memory, memory.as_mut().ok(), snapshot);
     let known = memory.as_ref().ok();
@@ -46,42 +48,41 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
 
     vcpus_for_memory::apply(&mut of_cpu, &of_memory, &short_ranges, snapshot);
     cpu_capacity::apply(&mut of_cpu, snapshot, &settings.host);
-    for proposal in &mut of_cpu {
-        proposal.test_before_unplugging();
+    for grant in &mut of_cpu {
+        grant.test_before_unplugging();
     }
 
-    for proposal in &mut proposals {
-        proposal.verdict.target = (proposal.target.as_ref()).map(|(method, to)| method.amount(*to));
-        proposal.record_in(learned, now);
+    for grant in &grants {
+        action::remember(grant, learned, now);
     }
-    let changes = proposal::changes(&proposals, learned, now);
+    let mut changes = Vec::new();
+    let mut urgent = BTreeSet::new();
+    for action in action::actions(&grants, learned, now) {
+        if action.is_urgent {
+            urgent.insert((action.change.vm, action.change.method.resource()));
+        }
+        changes.push(action.change);
+    }
     let reclaimed = live_sizes(
-        (&proposals, &changes),
+        (&grants, &changes),
         known,
         snapshot,
         learned,
         (now, gates::oldest_reading(settings)),
     );
+    let report = Report::new(grants);
     Plan {
         at: now,
         changes,
-        recommended: (proposals.iter_mut())
-            .filter_map(|p| Some(*p.recommended.take()?))
-            .collect(),
-        urgent: proposal::urgent(&proposals, learned, now),
+        recommended: report.recommended,
+        urgent,
         reclaimed: Reclaimed { gaps, ..reclaimed },
         by_hand,
         memory_committed: known.map_or(Mib::ZERO, |memory| memory.untouched.to_mib()),
         capacity,
         account: memory.and_then(|memory| memory.into_account(short_ranges)),
         full,
-        questions: (proposals.iter_mut())
-            .filter_map(|p| p.question.take())
-            .collect(),
-        verdicts: proposals
-            .into_iter()
-            .filter(|p| p.is_selected)
-            .map(|p| p.verdict)
-            .collect(),
+        questions: report.questions,
+        verdicts: report.verdicts,
     }
 }

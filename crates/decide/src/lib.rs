@@ -11,6 +11,7 @@
 //!
 //! Each stage imports only earlier ones. `tuning` has the numbers of the rules for memory.
 
+mod action;
 mod engine;
 pub mod failover;
 mod gates;

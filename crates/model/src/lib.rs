@@ -63,6 +63,7 @@ pub mod seconds;
 mod select;
 mod settings;
 mod size;
+mod size_bound;
 mod sizing;
 mod small_cache;
 mod snapshot;
@@ -145,6 +146,7 @@ pub use settings::{
     Mode, PolicyKind, Rate, ResourceSettings, Selection, Settings, Shrink, VmEntry, VmSettings,
 };
 pub use size::Size;
+pub use size_bound::{BoundCause, BoundSide, SizeBound};
 pub use sizing::{is_worth_a_cut, least_after_one_cut, sufficient_size};
 pub use small_cache::{CacheObstacle, SmallCache};
 pub use snapshot::{

@@ -11,8 +11,7 @@ use crate::{
 };
 
 use super::{
-    GrowthLimit, KnownPeak, MemoryAccount, Missing, Outlook, ProgramQuestion, Reason, Reclaimed,
-    Size,
+    KnownPeak, MemoryAccount, Missing, Outlook, ProgramQuestion, Reason, Reclaimed, SizeBound,
 };
 
 /// The changes and verdicts of one tick.
@@ -208,6 +207,9 @@ pub struct Verdict {
     pub max: Option<Amount>,
     /// The size that the policy wants, before limits, holds and the node's capacity; `None` if the policy did not run.
     pub wanted: Option<Amount>,
+    /// The floors and caps that `wanted` includes, in the order in which they apply.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub bounds: Vec<SizeBound>,
     /// The new size in this tick; `None` without a change.
     pub target: Option<Amount>,
     /// The size that the mode `auto` would set; `None` in that mode, or without a change.
@@ -247,16 +249,4 @@ pub struct OpenWindow {
     pub name: String,
     /// The time at which the window closes.
     pub until: Moment,
-}
-
-impl Verdict {
-    /// Adds to the reason that `by` limits the change to less than `wanted`.
-    pub fn cut_short(&mut self, wanted: Size, by: GrowthLimit) {
-        let (why, wanted) = match std::mem::replace(&mut self.reason, Reason::Fits) {
-            // Of two limits, the reason names only the tighter one.
-            Reason::CutShort { why, wanted, .. } => (why, wanted),
-            why => (Box::new(why), self.resource.amount(wanted)),
-        };
-        self.reason = Reason::CutShort { why, wanted, by };
-    }
 }

@@ -19,8 +19,8 @@ use vm_autoscale_host::file::read_own;
 use vm_autoscale_model::{
     Actor, Allow, Amount, Capabilities, ChangeResult, Cores, Figures, Format, Gap, GuestKind, Hint,
     KnownPeak, LastBoot, MemoryCapacity, MemoryTarget, Method, Mib, Moment, NodeName, OpenWindow,
-    Outlook, Pause, Plan, Problem, Reading, Reason, Resource, ScalingRange, SmallCache, Snapshot,
-    Stored, UserLimits, Verdict, VmId, VmName,
+    Outlook, Pause, Plan, Problem, Reading, Reason, Resource, ScalingRange, SizeBound, SmallCache,
+    Snapshot, Stored, UserLimits, Verdict, VmId, VmName,
 };
 
 pub use recommendation::Recommendation;
@@ -245,6 +245,8 @@ pub struct ResourceState {
     pub max: Option<Amount>,
     /// The size that the policy wants.
     pub wanted: Option<Amount>,
+    /// The floors and caps that `wanted` includes, in the order in which they apply.
+    pub bounds: Vec<SizeBound>,
     /// The new size, while a change is in progress.
     pub target: Option<Amount>,
     /// The size that `apply` would set, if the mode leaves the change to an admin.
@@ -505,6 +507,7 @@ impl ResourceState {
             min: verdict.min,
             max: verdict.max,
             wanted: verdict.wanted,
+            bounds: verdict.bounds.clone(),
             target: verdict.target,
             recommended: verdict.recommended,
             why: verdict.reason.sentence(kind, None),

@@ -2,7 +2,8 @@ use super::*;
 use crate::cli::fixture::{NOW, done, state};
 use std::time::Duration;
 use vm_autoscale_model::{
-    KnownPeak, NextShrink, Outcome, Outlook, Reading, Reason, Resource, Source, VmRef,
+    BoundCause, BoundSide, KnownPeak, NextShrink, Outcome, Outlook, Reading, Reason, Resource,
+    SizeBound, Source, VmRef,
 };
 
 fn explanation(number: u32, changes: &[Event]) -> String {
@@ -34,6 +35,27 @@ fn a_growing_vm_is_explained_with_its_figures() {
 #[test]
 fn the_limit_that_cuts_the_size_is_named() {
     insta::assert_snapshot!("at_maximum", explanation(103, &[]));
+}
+
+#[test]
+fn only_a_floor_that_overrules_the_policy_is_shown() {
+    let floor = |mib, cause, overrules| SizeBound {
+        side: BoundSide::Floor,
+        size: Resource::Memory.amount(mib),
+        cause,
+        overrules,
+    };
+    let mut state = state();
+    state.vms[1].memory.bounds = vec![
+        floor(6144.0, BoundCause::Rise, true),
+        floor(2048.0, BoundCause::Hint, false),
+    ];
+    let text = text(&state, &state.vms[1], &[], NOW);
+    let rules = Vec::from_iter(text.lines().filter(|line| line.starts_with("  rule ")));
+    assert_eq!(
+        rules,
+        ["  rule       at least 6 GiB, because the need is rising"]
+    );
 }
 
 #[test]

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use vm_autoscale_model::{GuestKind, Mib, Mode, Moment, Reason, Resource, Size, VmView};
 
-use super::answer::PolicyAnswer;
+use super::allowance::Step;
 use super::methods::UsableMethod;
+use super::need::Need;
 use super::range::Range;
 use super::{Evaluation, live};
 use crate::gates;
@@ -22,9 +23,9 @@ impl Evaluation<'_> {
         vm: &VmView,
         method: &UsableMethod,
         range: &Range,
-        answer: &PolicyAnswer,
+        need: &Need,
         learned: &Learned,
-    ) -> Option<(UsableMethod, Size)> {
+    ) -> Option<Step> {
         let configured = live::known_configured_size(vm, method, self.snapshot)?;
         let state = learned.state(vm.id, Resource::Memory);
         let is_blocked = if method.method.moves_balloon() {
@@ -37,7 +38,7 @@ impl Evaluation<'_> {
             || !state.balloon.is_agents(vm)
             || self.vm_settings().mode != Mode::Auto
             || method.no_shrink.is_some()
-            || answer.wanted > method.allocation
+            || need.wanted.size > method.allocation
             || state.balloon.is_inflating(vm, self.now)
             || live::is_changing_memory(vm)
             || is_blocked
@@ -45,15 +46,15 @@ impl Evaluation<'_> {
             return None;
         }
         self.check_backoff(vm, method, false, learned).ok()?;
-        let need = answer.need + state.rise.lead();
-        let size = self.size_without_surplus(vm, method, configured, need);
-        let size = range.stop_for(method, size.max(answer.promised));
+        let peak = need.amount + state.rise.lead();
+        let size = self.size_without_surplus(vm, method, configured, peak);
+        let size = range.stop_for(method, size.max(need.promised()));
         let method = UsableMethod {
             shrink_at_most: Size::INFINITE,
             ..method.clone()
         };
         let to = self.shrink(vm, &method, size, Duration::ZERO, None, learned);
-        Some((method, to.ok()?))
+        Some(Step::new(method, to.ok()?))
     }
 
     /// Whether a pause has just begun. Its time can come from the clock of another node.

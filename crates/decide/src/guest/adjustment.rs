@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use vm_autoscale_model::{Cores, GuestKind, Mib, Mode, Reason, Resource, Size, VmView};
 
-use super::answer::PolicyAnswer;
 use super::measure::current_usage;
 use super::methods::UsableMethod;
+use super::need::Need;
 use super::range::Range;
 use super::{Evaluation, live};
 use crate::learned::{Learned, ManualEditHold};
@@ -64,21 +64,31 @@ pub(crate) enum GrowReason {
 }
 
 impl Evaluation<'_> {
-    /// The adjustment of a guest that has no change of its own planned. `None` if it can neither shrink nor grow.
+    /// The adjustment by `method` of a guest that has no change of its own planned. `None` if it can neither shrink nor grow. The
+    /// `need` refers to the method that moves `first`.
     pub(super) fn adjustment(
         &self,
         vm: &VmView,
+        first: &UsableMethod,
         method: &UsableMethod,
         range: &Range,
-        sizes: &AdjustmentSizes,
+        need: &Need,
         learned: &Learned,
     ) -> Option<Adjustment> {
-        let (settings, resource) = (self.vm_settings(), method.method.resource());
+        let settings = self.vm_settings();
+        let resource = method.method.resource();
         // A VM above its maximum shrinks anyway.
         if settings.mode != Mode::Auto || method.shrinks_to(range.top) {
             return None;
         }
         let state = learned.state(vm.id, resource);
+        // A VM that wants to grow has nothing to spare for others.
+        let (enough, for_present) = if need.wanted.size > first.allocation {
+            (Size::INFINITE, Size::INFINITE)
+        } else {
+            let for_need = self.size_for_need(vm, need.amount + state.rise.lead());
+            (need.wanted.enough, for_need.max(need.promised()))
+        };
         let floor = match resource {
             Resource::Memory => self.memory_floor(vm).map_or(method.allocation, Size::from),
             Resource::Cpu => Size::ZERO,
@@ -88,14 +98,14 @@ impl Evaluation<'_> {
             |size| (range.stop_for(method, size)).max(method.valid_sizes.stop_at_least(ahead));
         // Below the reserve, the node's OOM killer is about to end a VM. A guest that does not grow then keeps only its need.
         let keeps_only_need =
-            self.node.is_below_reserve && floor > Size::ZERO && sizes.least < Size::INFINITE;
+            self.node.is_below_reserve && floor > Size::ZERO && enough < Size::INFINITE;
         let in_use = stop(if keeps_only_need {
-            sizes.least.min(floor + Size::from(ABOVE_MARGIN) * 0.5)
+            enough.min(floor + Size::from(ABOVE_MARGIN) * 0.5)
         } else {
-            sizes.least
+            enough
         });
         let keeps = if resource == Resource::Memory && self.node.has_waiting_need {
-            in_use.min(stop(sizes.present))
+            in_use.min(stop(for_present))
         } else {
             in_use
         };
@@ -139,14 +149,15 @@ impl Evaluation<'_> {
             is_held_below(vm, method, *size, learned) || is_displaced && method.grows_to(*size)
         });
         let from_spare =
-            (sizes.from_spare).or(owed.map(|size| (size, GrowReason::Return { waits })));
-        let pvestatd_size = self
-            .size_by_pvestatd(vm, floor.to_mib())
-            .filter(|_| resource == Resource::Memory);
+            (need.from_spare).or(owed.map(|size| (size, GrowReason::Return { waits })));
         // pvestatd keeps its own balance among the VMs that it still moves.
-        let pvestatd_size = pvestatd_size
-            .filter(|_| !vm.memory.auto_ballooning().can_lower())
-            .map(|size| method.valid_sizes.stop_at_most(size));
+        let pvestatd_size =
+            if resource == Resource::Memory && !vm.memory.auto_ballooning().can_lower() {
+                self.size_by_pvestatd(vm, floor.to_mib())
+            } else {
+                None
+            };
+        let pvestatd_size = pvestatd_size.map(|size| method.valid_sizes.stop_at_most(size));
         // pvestatd's size follows the node's usage, and a small rise of it is not worth a change.
         let size = from_spare.and_then(|(size, _)| {
             match pvestatd_size.filter(|pvestatd_size| *pvestatd_size < size) {
@@ -165,17 +176,18 @@ impl Evaluation<'_> {
             _ => pending_growth(vm, resource) - pending_release(vm, resource),
         };
         let current = method.allocation + moves_by;
-        let size = size.filter(|_| grows_to.is_some() || moves_by != Size::ZERO);
+        let resting_size = match size {
+            Some(size) if grows_to.is_some() || moves_by != Size::ZERO => size,
+            _ => method.allocation.min(configured),
+        };
         Some(Adjustment {
             least: if can_shrink { least } else { current },
             in_use,
             keeps,
-            peak_size: stop(sizes.peak_size),
+            peak_size: stop(need.peak_size.max(enough)),
             configured,
             pvestatd_size,
-            resting_size: size
-                .unwrap_or(method.allocation.min(configured))
-                .max(current),
+            resting_size: resting_size.max(current),
             can_shrink,
             shrinks_to,
             grows_to,
@@ -210,21 +222,21 @@ impl Evaluation<'_> {
         }
     }
 
-    /// The adjustment of a VM that is already growing to `to`. The same change can return all its reclaimed memory.
+    /// The adjustment of a VM that is already growing to `to`. The same change can go on to `size`.
     pub(super) fn adjustment_in_rise(
         &self,
         vm: &VmView,
         method: &UsableMethod,
-        (to, size): (Size, Option<Size>),
+        to: Size,
+        size: Size,
         learned: &Learned,
     ) -> Option<Adjustment> {
-        let pvestatd_size = self.size_by_pvestatd(vm, Mib::ZERO);
-        let size = size.map(|size| {
-            pvestatd_size.map_or(size, |cap| method.valid_sizes.stop_at_most(cap).min(size))
-        });
-        let size =
-            size.filter(|size| *size > to && method.method.resource() == Resource::Memory)?;
-        if self.used_up_budget(vm, Resource::Memory).is_some() {
+        let size = match self.size_by_pvestatd(vm, Mib::ZERO) {
+            Some(cap) => method.valid_sizes.stop_at_most(cap).min(size),
+            None => size,
+        };
+        let is_memory = method.method.resource() == Resource::Memory;
+        if !is_memory || size <= to || self.used_up_budget(vm, Resource::Memory).is_some() {
             return None;
         }
         Some(Adjustment {
@@ -277,7 +289,11 @@ impl Evaluation<'_> {
         } else {
             usual
         };
-        let watch = self.watch_end(vm, resource, learned).filter(|_| !is_urgent);
+        let watch = if is_urgent {
+            None
+        } else {
+            self.watch_end(vm, resource, learned)
+        };
 
         // A balloon gets its whole target at once. It is stopped on its way if the guest comes to need the memory.
         let step = if method.method.moves_balloon() {
@@ -318,33 +334,6 @@ impl Evaluation<'_> {
     }
 }
 
-/// The sizes of a [`PolicyAnswer`] from which an adjustment is computed.
-pub(super) struct AdjustmentSizes {
-    peak_size: Size,
-    least: Size,
-    /// The size for the present need, and for what was promised to the guest.
-    present: Size,
-    from_spare: Option<(Size, GrowReason)>,
-}
-
-impl AdjustmentSizes {
-    /// The sizes for a guest with the allocation `current`, whose present need asks for the size `for_need`.
-    pub(super) fn of(answer: &PolicyAnswer, current: Size, for_need: Size) -> Self {
-        // A VM that wants to grow has nothing to spare for others.
-        let (least, present) = if answer.wanted > current {
-            (Size::INFINITE, Size::INFINITE)
-        } else {
-            (answer.enough, for_need.max(answer.promised))
-        };
-        Self {
-            peak_size: answer.peak_size.max(least),
-            least,
-            present,
-            from_spare: answer.from_spare,
-        }
-    }
-}
-
 impl Adjustment {
     /// The adjustment of a guest that keeps the size `current`.
     fn fixed(vm: &VmView, method: &UsableMethod, current: Size) -> Self {
@@ -364,7 +353,6 @@ impl Adjustment {
             grows_to: None,
             grow_reason: GrowReason::Rise,
             uses_cache: false,
-
             is_filled_at_boot: vm.memory.balloon.is_filled_at_boot,
         }
     }

@@ -8,17 +8,17 @@ use vm_autoscale_model::{
 };
 
 use super::Evaluation;
+use super::allowance::{Allowance, Step};
 use super::methods::{UsableMethod, measured_method};
-use super::proposal::Proposal;
 use super::range::Range;
 use crate::gates;
 use crate::learned::{Learned, boots, size_at_start};
 
 impl Evaluation<'_> {
-    /// Adds that scale-up to the `proposal` for the memory of `vm`, unless it has a change already.
-    pub(super) fn grow_at_boot(&self, vm: &VmView, proposal: &mut Proposal, learned: &Learned) {
+    /// Adds that scale-up to what is `allowed` for the memory of `vm`, unless it has a change already.
+    pub(super) fn grow_at_boot(&self, vm: &VmView, allowed: &mut Allowance, learned: &Learned) {
         let need = learned.state(vm.id, Resource::Memory).recent_need.peak();
-        if need == Mib::ZERO || proposal.target.is_some() {
+        if need == Mib::ZERO || allowed.step.is_some() {
             return;
         }
         let Some(method) = self.method_at_boot(vm, learned) else {
@@ -35,16 +35,17 @@ impl Evaluation<'_> {
         let Ok(to) = self.grow(vm, &method, to, true, learned) else {
             return;
         };
-        proposal.verdict.method = Some(Method::VirtioMem);
-        proposal.adjustment_if_refused = proposal.adjustment.take().map(Box::new);
-        proposal.surplus = None;
+        allowed.method = Some(Method::VirtioMem);
+        allowed.offer.adjustment_if_refused = allowed.offer.adjustment.take().map(Box::new);
+        allowed.offer.surplus = None;
         let need = Amount::Memory(need);
-        proposal.set_target(method, to, Reason::NeededBeforeBoot { need });
+        allowed.permit(Step::new(method, to), Reason::NeededBeforeBoot { need });
     }
 
     /// The device of a VM that boots, may grow through it, and has had no change of its memory since its start.
     fn method_at_boot(&self, vm: &VmView, learned: &Learned) -> Option<UsableMethod> {
-        let (memory, settings) = (&vm.memory, self.vm_settings());
+        let memory = &vm.memory;
+        let settings = self.vm_settings();
         let state = learned.state(vm.id, Resource::Memory);
         let is_allowed = settings.mode == Mode::Auto
             && !self.has_opted_out

@@ -7,19 +7,31 @@
 //! The admin says which guest needs a cache, because neither the size nor the rate of its reads tells a database from a backup.
 
 use vm_autoscale_model::{
-    Amount, CacheObstacle, Mib, Mode, Moment, Reason, Resource, Size, SmallCache, VmView,
+    Amount, BoundCause, CacheObstacle, Mib, Mode, Moment, Reason, Resource, Size, SmallCache,
+    VmView,
 };
 
 use super::Evaluation;
-use super::answer::PolicyAnswer;
+use super::allowance::Step;
+use super::bounds::{Bound, Wanted};
 use super::live::memory_method;
 use super::methods::UsableMethod;
 use super::page_cache::{many_misses, size_for_cache};
-use super::proposal::{CacheRequest, Proposal};
 use super::range::Range;
+use super::surplus::Unused;
 use crate::learned::{CacheReads, Learned, ResourceLearned};
 use crate::tuning::{CACHE_STEP, GROWN_CACHE_KEPT};
 use crate::usage::Usage;
+
+/// What a guest asks for whose page cache is too small at its configured size.
+pub(crate) enum CacheRequest {
+    /// A scale-up from the idle memory of the node, for a guest that `reads` this much each second.
+    Grow {
+        step: Step,
+        reads: Mib,
+    },
+    Blocked(SmallCache),
+}
 
 /// The memory that `vm` has got for its page cache above its configured size, and still holds.
 pub(super) fn held(vm: &VmView, learned: &Learned, now: Moment) -> Size {
@@ -76,66 +88,66 @@ impl Evaluation<'_> {
         if size < Size::INFINITE { size } else { from }
     }
 
-    /// Keeps the memory that the cache has got, and takes it back when that is due. It is a surplus unless the guest's need rises.
-    pub(super) fn follow_cache_growth(
+    /// The memory that the cache has got. Other guests can have it unless the guest's need rises.
+    pub(super) fn unused_cache(
         &self,
         vm: &VmView,
         method: &UsableMethod,
         state: &ResourceLearned,
-        answer: &mut PolicyAnswer,
-    ) {
-        let Some(growth) = state.cache_growth else {
-            return;
-        };
-        let without = self.size_without_cache(vm, method, growth.from, growth.peak);
-        if answer.is_unasked(method) && state.rise.lead() < method.grain() {
-            answer.without_cache = without;
-        }
-        let reason = Reason::UnusedCache { was_in_vain: false };
-        self.return_surplus(method, without, growth.until, reason, answer);
+        wanted: &Wanted,
+    ) -> Option<Unused> {
+        let growth = state.cache_growth?;
+        Some(Unused {
+            size: self.size_without_cache(vm, method, growth.from, growth.peak),
+            due: growth.until,
+            cause: BoundCause::UnusedCache,
+            reason: Reason::UnusedCache { was_in_vain: false },
+            is_offered: wanted.is_unasked(method) && state.rise.lead() < method.grain(),
+        })
+    }
 
+    /// Keeps the policy from taking that memory before it is due.
+    pub(super) fn grown_cache_floor(
+        &self,
+        method: &UsableMethod,
+        state: &ResourceLearned,
+    ) -> Option<Bound> {
+        let growth = state.cache_growth.filter(|it| it.until > self.now)?;
+        let until = growth.until;
         let kept = growth.to.min(method.allocation);
-        if growth.until > self.now {
-            if answer.wanted < kept {
-                answer.wanted = kept;
-                if !method.shrinks_to(kept) {
-                    answer.reason = Reason::KeepsCache {
-                        until: growth.until,
-                    };
-                }
-            }
-            answer.limit_next_shrink(method, kept, Some(growth.until));
+        let floor = Bound::floor(BoundCause::GrownCache, kept).until(until);
+        // A guest that has more than its cache still shrinks, for the reason of its policy.
+        if method.shrinks_to(kept) {
+            Some(floor)
+        } else {
+            Some(floor.because(Reason::KeepsCache { until }))
         }
     }
 
     /// Asks the node for memory if a guest with its configured size has too small a cache, or says why it gets none.
-    pub(super) fn ask_for_cache(
+    pub(super) fn cache_request(
         &self,
         vm: &VmView,
         method: &UsableMethod,
         range: &Range,
-        proposal: &mut Proposal,
         learned: &Learned,
-    ) {
+    ) -> Option<CacheRequest> {
+        let reads = many_misses(vm)?;
         let is_reduced = method.grows_to(method.configured_size(vm)) && method.grows_to(range.top);
-        let Some(reads) = many_misses(vm) else {
-            return;
-        };
         // Auto-ballooning gives the guest the spare memory of the node anyway.
         if is_reduced || self.has_opted_out || vm.memory.auto_ballooning().can_lower() {
-            return;
+            return None;
         }
-        let obstacle = match self.next_size_for_cache(vm, method, range, reads, learned) {
-            Ok(request) => {
-                proposal.cache_request = request;
-                return;
-            }
-            Err(obstacle) => obstacle,
-        };
-        proposal.verdict.small_cache = Some(SmallCache {
-            reads: Amount::Memory(reads),
-            obstacle,
-        });
+        Some(match self.next_size_for_cache(vm, method, range, learned) {
+            Ok(to) => CacheRequest::Grow {
+                step: Step::new(method.clone(), to?),
+                reads,
+            },
+            Err(obstacle) => CacheRequest::Blocked(SmallCache {
+                reads: Amount::Memory(reads),
+                obstacle,
+            }),
+        })
     }
 
     /// The next scale-up for the cache; `None` if something of this moment, such as a cooldown, delays it.
@@ -144,9 +156,8 @@ impl Evaluation<'_> {
         vm: &VmView,
         method: &UsableMethod,
         range: &Range,
-        reads: Mib,
         learned: &Learned,
-    ) -> Result<Option<CacheRequest>, CacheObstacle> {
+    ) -> Result<Option<Size>, CacheObstacle> {
         let settings = self.vm_settings();
         if !settings.memory.grow_for_cache {
             return Err(CacheObstacle::Off);
@@ -178,11 +189,6 @@ impl Evaluation<'_> {
         }
         let size =
             size_for_cache(vm, method, wanted, range.top).ok_or(CacheObstacle::NoIdleMemory)?;
-        let to = self.next_step_up(vm, method, size, learned);
-        Ok(to.map(|to| CacheRequest {
-            method: method.clone(),
-            to,
-            reads,
-        }))
+        Ok(self.next_step_up(vm, method, size, learned))
     }
 }

@@ -1,95 +1,44 @@
-//! The second step of a decision: the proposal for one resource of one VM. This step only reads the learned state.
+//! Permits a change of one method, limits it, or names the reason against it: holds, cooldowns, budgets, back-offs and what a failover
+//! can take. [`super::allowance`] asks this about the size that a guest needs, and [`super::adjustment`] about the moves of the node.
 
 use std::time::Duration;
 
 use vm_autoscale_model::{
-    Amount, Cores, CpuMethod, GuestKind, Limits, Method, MethodState, Mib, Missing, Mode, Moment,
-    Reading, Reason, Resource, Size, Verdict, VmView,
+    Amount, Cores, CpuMethod, Limits, Method, MethodState, Mib, Missing, Moment, Reading, Reason,
+    Resource, Size, VmView,
 };
 
-use super::adjustment::{AdjustmentSizes, is_held_below};
-use super::answer::{PolicyAnswer, STARTS};
 use super::failover_fit::{self, LargestFit};
-use super::learn::Findings;
 use super::measure::{self, WITHOUT_CPU_METHOD};
-use super::methods::{Methods, UsableMethod};
+use super::methods::UsableMethod;
+use super::need::{Need, STARTS};
 use super::opted_out::{configured_position, is_below};
-use super::proposal::Proposal;
 use super::range::Range;
 use super::{Evaluation, live, watchdog};
 use crate::gates::{self, LOW_READINGS};
 use crate::learned::{Learned, ManualEditHold, ReachedCap};
-use crate::readings::is_starting;
 use crate::tuning::{BETWEEN_STEPS, CACHE_REFILL};
 
 impl Evaluation<'_> {
-    /// The proposal for the `findings` of [`Self::learn`].
-    pub(super) fn judge(
-        &self,
-        vm: &VmView,
-        resource: Resource,
-        findings: Result<Findings, Reason>,
-        learned: &Learned,
-    ) -> Proposal {
-        let Findings { methods, measured } = match findings {
-            Ok(findings) => findings,
-            Err(reason) => {
-                let reason = self
-                    .saturated_without_method(vm, resource, &reason)
-                    .unwrap_or(reason);
-                return Proposal::without_change(vm, resource, reason);
-            }
-        };
-
-        // Fill in the method and the limits first, so that the verdict has them even if a reading is missing.
-        let mut proposal = Proposal::for_method(vm, methods.first().method);
-        if resource == Resource::Memory {
-            proposal.own_capacity = vm.memory.huge_pages_free.into();
-        }
-        let limits = self.limits(vm, methods.first());
-        let limits = Range::within_limits(&limits, methods.first(), methods.ceiling());
-        proposal.verdict.min = Some(resource.amount(limits.bottom));
-        proposal.verdict.max = Some(resource.amount(limits.top));
-
-        let mut measured = match measured {
-            Ok(measured) => measured,
-            Err(why) => {
-                proposal.verdict.reason = Reason::Unmeasured { why };
-                return proposal;
-            }
-        };
-        proposal.question = measured.question.take();
-        let state = learned.state(vm.id, resource);
-        if let Some(policy) = &state.policy
-            && self.rule(resource).predict
-        {
-            proposal.verdict.peaks = policy.peaks(resource);
-        }
-        let answer = self.complete_answer(vm, methods.first(), measured, state);
-        self.proposal_from_answer(proposal, vm, methods, answer, learned)
-    }
-
-    /// See [`Verdict::misses_own_size`].
-    pub(super) fn misses_own_size(&self, vm: &VmView, verdict: &Verdict) -> bool {
+    /// Whether the agent has left `resource` below its configured size, and the guest needs more or cannot be measured.
+    pub(super) fn misses_own_size(&self, vm: &VmView, resource: Resource) -> bool {
         let is_under_pressure = |method, has| {
             measure::measure(vm, method, self.now, self.oldest, None).map_or(true, |usage| {
                 Size::from(usage.least) > has
                     || measure::ends_shortage(vm, &usage, method, has).is_some()
             })
         };
-        let methods = vm
-            .set_by_agent
+        vm.set_by_agent
             .iter()
-            .filter_map(|method| vm.method(*method));
-        let mut methods = methods.filter(|state| state.method.resource() == verdict.resource);
-        !verdict.reason.fits()
-            && methods.any(|state| {
+            .filter_map(|method| vm.method(*method))
+            .filter(|state| state.method.resource() == resource)
+            .any(|state| {
                 reduced_size(vm, state).is_some_and(|has| is_under_pressure(state.method, has))
             })
     }
 
     /// The reason for a VM without a method for CPU that uses all the cores that it may have.
-    fn saturated_without_method(
+    pub(super) fn saturated_without_method(
         &self,
         vm: &VmView,
         resource: Resource,
@@ -112,216 +61,30 @@ impl Evaluation<'_> {
         })
     }
 
-    /// Turns the answer of the policy into a target, or into the reason for no change.
-    fn proposal_from_answer(
-        &self,
-        mut proposal: Proposal,
-        vm: &VmView,
-        methods: Methods,
-        mut answer: PolicyAnswer,
-        learned: &Learned,
-    ) -> Proposal {
-        let resource = proposal.verdict.resource;
-        let first = methods.first();
-        let resting_size =
-            (proposal.verdict.max).and_then(|max| self.resting_size(vm, first, max.into()));
-        proposal.resting_size = resting_size;
-        let at_rest =
-            resting_size.and_then(|size| self.reason_at_rest(vm, first, size, &answer, learned));
-        // The policy does not take the guest below its resting size.
-        let least = resting_size.map_or(Size::ZERO, |size| size.min(first.allocation));
-        if resting_size.is_some() {
-            answer.limit_next_shrink(first, least, None);
-        }
-        let outlook = answer.outlook.take();
-        proposal.verdict.outlook = self.outlook(vm, &proposal.verdict, outlook, &methods, learned);
-        let state = learned.state(vm.id, resource);
-        proposal.last_change = state.last_change;
-        proposal.repeated_skip = state.repeated_skip(self.now);
-        proposal.was_refused = state.was_refused(self.now);
-
-        let for_need = self.size_for_need(vm, answer.need + state.rise.lead());
-        let sizes = AdjustmentSizes::of(&answer, methods.first().allocation, for_need);
-        let (under_pressure, read, ends_shortage) =
-            (answer.under_pressure, answer.read, answer.ends_shortage);
-        proposal.starved = ends_shortage.is_some() || answer.is_tight || answer.follows_kill;
-
-        // Choose the method. A permitted change is a target in mode `auto`, and a recommendation otherwise.
-        // The policy knows only the lowest minimum of the schedule, and the present one can need the second method.
-        let min = proposal.verdict.min.map_or(Size::ZERO, Size::from);
-        let highest = methods.ceiling();
-        let from_spare = answer.from_spare.map(|(size, _)| size);
-        let present =
-            methods.method_towards(answer.wanted.max(min).max(from_spare.unwrap_or_default()));
-        let method = self.start_of_change(vm, &present, &answer, &mut proposal);
-        proposal.verdict.method = Some(method.method);
-        proposal.verdict.wanted = Some(method.amount(answer.wanted.max(least)));
-        if method.grows_to(method.configured_size(vm)) {
-            proposal.owed = method.configured_size(vm) - method.allocation;
-        }
-        if resource == Resource::Memory && proposal.owed > Size::ZERO {
-            let need = answer.need.to_mib();
-            let least = (need + gates::margin(vm, need)).max(watchdog::least_size(vm, need));
-            let calm = Size::from(least + gates::margin(vm, need)).max(answer.for_rise);
-            proposal.needed =
-                (method.valid_sizes.stop_at_least(calm) - method.allocation).max(Size::ZERO);
-        }
-        let range = Range::for_change(&self.limits(vm, &method), &method, highest);
-        let to = wanted_stop(vm, &method, &range, &answer).max(least.min(method.allocation));
-        let surplus = self.surplus(vm, &present, &range, &answer, learned);
-        proposal.without_unused_growth =
-            self.without_unused_growth(vm, &present, &range, &answer, learned);
-        proposal.growth_unused_for =
-            (state.growth_unused_since).map_or(Duration::ZERO, |at| self.now.since(at));
-        proposal.low_reading = method.shrinks_to(to).then_some(read);
-        match self.evaluate_change(vm, &method, &range, to, answer, learned) {
-            Ok((to, reason)) if self.vm_settings().mode == Mode::Auto => {
-                proposal.urgent =
-                    under_pressure || matches!(reason.cause(), Reason::OutsideLimits { .. });
-                proposal.target = Some((method.clone(), to));
-                if method.grows_to(to) {
-                    // A grown VM that wants still more must not keep its memory while the node runs out.
-                    if self.node.is_running_out
-                        && method.method.moves_balloon()
-                        && present.shrinks_to(present.configured_size(vm))
-                    {
-                        proposal.adjustment_if_refused = self
-                            .adjustment(vm, &present, &range, &sizes, learned)
-                            .map(Box::new);
-                    }
-                    let size = resting_size
-                        .filter(|_| method.method.moves_balloon())
-                        .or(from_spare);
-                    let sizes = (to, size.map(|size| size.min(range.top)));
-                    proposal.adjustment = self.adjustment_in_rise(vm, &method, sizes, learned);
-                }
-                proposal.verdict.reason = reason;
-            }
-            Ok((size, why)) => {
-                let (mode, to) = (self.vm_settings().mode, method.amount(size));
-                let why = Box::new(why);
-                proposal.verdict.recommended = Some(to);
-                proposal.verdict.reason = Reason::NotAutomatic { mode, to, why };
-                proposal.recommended = Some(Box::new(proposal.change_to(&method, size)));
-            }
-            Err(reason) => {
-                proposal.verdict.reason = match ends_shortage {
-                    // A policy never wants more than the maximum, so a shortage at the maximum is reported here.
-                    Some(size) if wants_no_change(&reason) && method.allocation >= range.top => {
-                        proposal.verdict.wanted = Some(method.amount(size));
-                        let beyond = size.max(range.top + method.grain().min(range.top));
-                        range.reason_to_stay(&method, beyond)
-                    }
-                    None if matches!(reason, Reason::AtMax { .. } | Reason::AtCeiling { .. })
-                        && state.kills.is_some_and(|kills| kills.is_idle()) =>
-                    {
-                        proposal.verdict.wanted = Some(method.amount(method.allocation));
-                        Reason::Fits
-                    }
-                    _ if matches!(reason, Reason::Fits | Reason::AtMin { .. }) => {
-                        at_rest.unwrap_or(reason)
-                    }
-                    _ => reason,
-                };
-                proposal.adjustment = self.adjustment(vm, &present, &range, &sizes, learned);
-                proposal.surplus = surplus;
-                if resource == Resource::Memory && !method.grows_to(to) {
-                    self.ask_for_cache(vm, &method, &range, &mut proposal, learned);
-                }
-            }
-        }
-
-        if self.pause_begins()
-            && proposal.target.is_none()
-            && let Some((method, to)) = proposal.without_unused_growth.take()
-        {
-            proposal.set_target(method, to, Reason::UnusedGrowth);
-        }
-
-        // Idle memory is reclaimed only after consecutive readings have shown it. If the node's buffer is used up, one
-        // reading is enough for a VM that is starting, or whose size the agent has already set.
-        if let Some(adjustment) = &mut proposal.adjustment {
-            proposal.reclaimable_reading = adjustment.can_shrink.then_some(read);
-            let calm = state.calm.after(proposal.reclaimable_reading);
-            let continues =
-                self.is_buffer_gone(resource) && (state.balloon.is_agents(vm) || is_starting(vm));
-            adjustment
-                .shrinks_to
-                .take_if(|_| calm.readings < LOW_READINGS && !continues);
-        }
-        proposal
-    }
-
-    /// The method as the change of this tick finds it. If the balloon of a boot would take memory that the guest needs, the scale-up starts
-    /// from its target. The guest has that memory already, so it needs no grant for it while the node has its reserve.
-    fn start_of_change(
-        &self,
-        vm: &VmView,
-        present: &UsableMethod,
-        answer: &PolicyAnswer,
-        proposal: &mut Proposal,
-    ) -> UsableMethod {
-        let at_target = present.at_target();
-        if present.to_target >= Size::ZERO || !at_target.grows_to(answer.for_rise) {
-            return present.clone();
-        }
-        if !self.node.is_below_reserve {
-            let margin = Size::from(gates::margin(vm, answer.need.to_mib()));
-            let used = present.valid_sizes.stop_at_least(answer.need + margin);
-            proposal.occupied = (used.min(present.allocation) - present.target()).max(Size::ZERO);
-        }
-        at_target
-    }
-
-    /// Explains why a guest keeps its size, if the agent has reclaimed it below `rests_at`, or if only `rests_at`
-    /// prevents a shrink.
-    fn reason_at_rest(
-        &self,
-        vm: &VmView,
-        method: &UsableMethod,
-        resting_size: Size,
-        answer: &PolicyAnswer,
-        learned: &Learned,
-    ) -> Option<Reason> {
-        if is_held_below(vm, method, resting_size, learned) {
-            let original = method.amount(resting_size);
-            return Some(Reason::Reclaimable { original });
-        }
-        let has_excess = method.shrinks_to(answer.wanted)
-            || answer
-                .outlook
-                .as_ref()
-                .is_some_and(|next| next.shrink.is_some());
-        let frees_memory =
-            (method.method.resource(), vm.kind()) == (Resource::Memory, GuestKind::Qemu);
-        (has_excess && !method.shrinks_to(resting_size)).then(|| Reason::KeepsSize {
-            size: method.amount(method.allocation),
-            free: (self.snapshot.host.memory_available.get())
-                .filter(|_| frees_memory)
-                .map(Amount::Memory),
-        })
-    }
-
     /// Evaluates a change to the stop `to`. Returns the target and its reason, or the reason for no change.
-    fn evaluate_change(
+    pub(super) fn evaluate_change(
         &self,
         vm: &VmView,
         method: &UsableMethod,
         range: &Range,
         to: Size,
-        mut answer: PolicyAnswer,
+        need: &Need,
         learned: &Learned,
     ) -> Result<(Size, Reason), Reason> {
         let resource = method.method.resource();
         if method.grows_to(to) {
-            return self.evaluate_growth(vm, method, range, to, answer, learned);
+            return self.evaluate_growth(vm, method, range, to, need, learned);
         }
         if !method.shrinks_to(to) {
             // The need can keep a VM above its maximum.
-            if to > range.top {
-                answer.wanted = to;
-            }
-            return Err(reason_to_keep(vm, method, range, answer));
+            let wanted = if to > range.top { to } else { need.wanted.size };
+            return Err(reason_to_keep(
+                vm,
+                method,
+                range,
+                wanted,
+                &need.wanted.reason,
+            ));
         }
 
         // The rest evaluates a shrink.
@@ -342,12 +105,12 @@ impl Evaluation<'_> {
         }
         let low = state.low;
         let rises = resource == Resource::Memory && self.rises(vm, learned);
-        if rises || low.after(Some(answer.read)).readings < LOW_READINGS {
+        if rises || low.after(Some(need.read)).readings < LOW_READINGS {
             return Err(Reason::FirstLowReading);
         }
         let cooldown = self.vm_settings().cooldown.down;
         // The guest has done without a surplus until recently, so it is not watched first.
-        let to = match answer.reason {
+        let to = match need.wanted.reason {
             Reason::UnusedAfterRise => {
                 let cooldown = cooldown.min(BETWEEN_STEPS);
                 self.shrink(vm, &method.in_one_step(), to, cooldown, None, learned)?
@@ -362,7 +125,7 @@ impl Evaluation<'_> {
             }
         };
         let reason = range.out_of_range_reason(method, &self.current);
-        Ok((to, reason.unwrap_or(answer.reason)))
+        Ok((to, reason.unwrap_or_else(|| need.wanted.reason.clone())))
     }
 
     /// Evaluates a scale-up to `to`: a value that an admin set by hand, the VM's budget, and the obstacles of this moment.
@@ -372,11 +135,11 @@ impl Evaluation<'_> {
         method: &UsableMethod,
         range: &Range,
         to: Size,
-        answer: PolicyAnswer,
+        need: &Need,
         learned: &Learned,
     ) -> Result<(Size, Reason), Reason> {
         let resource = method.method.resource();
-        let is_under_pressure = answer.under_pressure || answer.follows_kill;
+        let is_under_pressure = need.under_pressure || need.follows_kill();
         // Only a shortage overrides a cut that an admin made by hand recently; the minimum does not.
         let forbids = |hold: ManualEditHold| !is_under_pressure && hold.forbids(true);
         if let Some(hold) = learned.manual_edit_hold(vm.id, resource, self.now, forbids) {
@@ -387,28 +150,37 @@ impl Evaluation<'_> {
         let is_critical = resource == Resource::Memory && is_under_pressure;
         let used_up = self.used_up_budget(vm, resource);
         let has_budget = used_up.is_none();
-        let (to, wanted) = match used_up.filter(|_| !is_critical) {
-            None => (to, answer.wanted),
-            Some(reason) if !method.grows_to(range.bottom) => return Err(reason),
-            Some(_) => (range.bottom, range.bottom),
+        let (to, wanted) = match used_up {
+            Some(reason) if !is_critical => {
+                if !method.grows_to(range.bottom) {
+                    return Err(reason);
+                }
+                (range.bottom, range.bottom)
+            }
+            _ => (to, need.wanted.size),
         };
         // A VM that cannot grow again must not stay smaller than it was without the agent.
-        let caps = &self.vm_settings().changes;
-        let last = learned.state(vm.id, resource).capped(caps, 2, self.now);
-        let last = last.filter(|_| has_budget && !answer.under_pressure);
-        let configured_size = method
-            .method
-            .size_at_start(&vm.configured_options)
-            .min(range.top);
-        let least = last
-            .as_ref()
-            .map_or(to, |_| method.valid_sizes.stop_at_most(configured_size));
+        let last = if has_budget && !need.under_pressure {
+            let caps = &self.vm_settings().changes;
+            learned.state(vm.id, resource).capped(caps, 2, self.now)
+        } else {
+            None
+        };
+        let least = if last.is_some() {
+            let configured_size = method.method.size_at_start(&vm.configured_options);
+            method
+                .valid_sizes
+                .stop_at_most(configured_size.min(range.top))
+        } else {
+            to
+        };
 
         // A VM below its minimum does not wait for the cooldown.
         let enters = range.out_of_range_reason(method, &self.current);
-        let at_once = is_under_pressure || enters.is_some() || answer.reason == Reason::JustStarted;
+        let at_once =
+            is_under_pressure || enters.is_some() || need.wanted.reason == Reason::JustStarted;
         let grown = self.grow(vm, method, to.max(least), at_once, learned)?;
-        let why = enters.unwrap_or(answer.reason);
+        let why = enters.unwrap_or_else(|| need.wanted.reason.clone());
         let reason = match last {
             Some(ReachedCap { per, .. }) if grown > to => Reason::LastChange {
                 why: Box::new(why),
@@ -672,56 +444,26 @@ fn reduced_size(vm: &VmView, state: &MethodState) -> Option<Size> {
     is_reduced.then_some(state.allocation.get()?.into())
 }
 
-/// Whether the VM keeps its size because its policy or a hint asks for this size, and not because of an obstacle.
-fn wants_no_change(reason: &Reason) -> bool {
-    matches!(
-        reason,
-        Reason::Fits
-            | Reason::GrowthDelayed { .. }
-            | Reason::PeakAhead { .. }
-            | Reason::AskedByProgram { .. }
-            | Reason::InPlaceOfProgram { .. }
-            | Reason::Hinted { .. }
-    )
-}
-
-/// The stop of the method for the wanted size. A VM above its maximum shrinks only as far as its need allows.
-fn wanted_stop(vm: &VmView, method: &UsableMethod, range: &Range, answer: &PolicyAnswer) -> Size {
-    let has = method.allocation;
-    let to = match answer.reason {
-        // The sizes in the question to a program include the overhead of the method, and so does its answer.
-        Reason::AskedByProgram { .. } => method
-            .valid_sizes
-            .stop_at_least(answer.wanted)
-            .clamp(range.bottom, range.top),
-        _ => range.stop_for(method, answer.wanted),
-    };
-    if to >= has {
-        return to;
-    }
-    let need = measure::current_usage(vm, method.method).max(answer.need);
-    to.max(method.valid_sizes.stop_at_least(need).min(has))
-}
-
 /// The reason for a VM that keeps its size although the policy wants a slightly different one, or the range allows no more.
 fn reason_to_keep(
     vm: &VmView,
     method: &UsableMethod,
     range: &Range,
-    answer: PolicyAnswer,
+    wanted: Size,
+    why: &Reason,
 ) -> Reason {
-    match (range.reason_to_stay(method, answer.wanted), answer.reason) {
+    match (range.reason_to_stay(method, wanted), why) {
         // These reasons explain the size, so they are kept.
         (
             Reason::Fits,
-            reason @ (Reason::PeakAhead { .. }
+            Reason::PeakAhead { .. }
             | Reason::AskedByProgram { .. }
             | Reason::GrowthDelayed { .. }
             | Reason::Hinted { .. }
             | Reason::KeepsCache { .. }
             | Reason::NoMemoryForCache
-            | Reason::InPlaceOfProgram { .. }),
-        ) => reason,
+            | Reason::InPlaceOfProgram { .. },
+        ) => why.clone(),
         (Reason::Fits, _) => measure::one_busy_thread(vm, method)
             .or_else(|| measure::unconfirmed_need(vm, method))
             .unwrap_or(Reason::Fits),

@@ -8,12 +8,13 @@
 //! A longer lead would save rises that outrun the balloon. But every program start looks like the beginning of such a rise, and would
 //! take many gibibytes from the node.
 
-use vm_autoscale_model::{Reason, Size, VmView};
+use vm_autoscale_model::{BoundCause, Reason, Size, VmView};
 
 use super::Evaluation;
-use super::answer::PolicyAnswer;
+use super::bounds::Wanted;
 use super::live::memory_method;
 use super::methods::UsableMethod;
+use super::surplus::Unused;
 use crate::gates::margin;
 use crate::learned::{ResourceLearned, boots};
 use crate::tuning::{LEAD, LEAD_STEP, RECURS_WITHIN};
@@ -70,27 +71,21 @@ impl Evaluation<'_> {
         state.lead = Some(lead);
     }
 
-    /// Takes the unused lead back when that is due, and offers it to other guests once the rise has paused.
-    pub(super) fn return_lead(
+    /// The lead that the guest has not used. Other guests can have it once the rise has paused.
+    pub(super) fn unused_lead(
         &self,
         vm: &VmView,
         method: &UsableMethod,
         state: &ResourceLearned,
-        answer: &mut PolicyAnswer,
-    ) {
-        let Some(lead) = state.lead else {
-            return;
-        };
-        let without = self.size_without_surplus(vm, method, lead.from, lead.peak);
-        if self.now.since(lead.asked) >= LEAD && answer.is_unasked(method) {
-            answer.without_lead = without;
-        }
-        self.return_surplus(
-            method,
-            without,
-            lead.ends(),
-            Reason::UnusedAfterRise,
-            answer,
-        );
+        wanted: &Wanted,
+    ) -> Option<Unused> {
+        let lead = state.lead?;
+        Some(Unused {
+            size: self.size_without_surplus(vm, method, lead.from, lead.peak),
+            due: lead.ends(),
+            cause: BoundCause::UnusedLead,
+            reason: Reason::UnusedAfterRise,
+            is_offered: self.now.since(lead.asked) >= LEAD && wanted.is_unasked(method),
+        })
     }
 }

@@ -1,4 +1,4 @@
-//! The first step of a decision: adds the measurements of a tick to the learned state, and runs the policy.
+//! Before the stages of a decision: adds the measurements of a tick to the learned state, and runs the policy.
 
 use std::time::Duration;
 
@@ -23,11 +23,11 @@ use crate::usage::Usage;
 pub(super) struct Findings {
     pub(super) methods: Methods,
     /// An error says which reading is missing.
-    pub(super) measured: Result<Measurement, Missing>,
+    pub(super) answer: Result<PolicyAnswer, Missing>,
 }
 
 /// The measurements of one resource, and the size that the policy wants for them.
-pub(super) struct Measurement {
+pub(super) struct PolicyAnswer {
     /// The usage as the policy saw it: an OOM kill counts as a shortage.
     pub(super) usage: Usage,
     /// Whether a shortage was measured. Only such a shortage is urgent when the node has little capacity.
@@ -121,8 +121,8 @@ impl Evaluation<'_> {
         if resource == Resource::Cpu {
             state.offline_vcpus.record_reading(vm, self.now);
         }
-        let measured = self.record_usage(vm, &methods, state);
-        Ok(Findings { methods, measured })
+        let answer = self.record_usage(vm, &methods, state);
+        Ok(Findings { methods, answer })
     }
 
     /// The methods that can be moved now. An error says why there are none.
@@ -165,7 +165,7 @@ impl Evaluation<'_> {
         vm: &VmView,
         methods: &Methods,
         state: &mut ResourceLearned,
-    ) -> Result<Measurement, Missing> {
+    ) -> Result<PolicyAnswer, Missing> {
         let method = methods.first();
         let resource = method.method.resource();
         let widest = as_configured(self.widest, self.vm_settings(), vm, method);
@@ -175,7 +175,7 @@ impl Evaluation<'_> {
         let started = vm.uptime.get().map(|uptime| self.now - uptime);
         let last_measured = state.last_measured();
         let is_interrupted = started.max(Some(self.now - self.longest_gap)) > last_measured;
-        if let Some(kills) = state.kills.as_mut().filter(|_| is_interrupted) {
+        if is_interrupted && let Some(kills) = &mut state.kills {
             kills.forget_usage();
         }
         state.watch(self.now, self.longest_gap);
@@ -207,7 +207,7 @@ impl Evaluation<'_> {
             self.record_cache_growth(vm, method, &usage, state);
         }
         let (want, peak_size, question) = self.run_policy(vm, methods, &range, &usage, state);
-        Ok(Measurement {
+        Ok(PolicyAnswer {
             usage,
             under_pressure,
             range,
@@ -217,7 +217,7 @@ impl Evaluation<'_> {
         })
     }
 
-    /// Gives the measurements to the policy of the VM. Returns its answer, [`Measurement::peak_size`], and the next question
+    /// Gives the measurements to the policy of the VM. Returns its answer, [`PolicyAnswer::peak_size`], and the next question
     /// to the policy program if the VM has one.
     fn run_policy(
         &self,

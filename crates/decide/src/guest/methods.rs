@@ -223,20 +223,21 @@ impl Methods {
     }
 
     /// The method that moves the VM towards `size`.
-    pub(crate) fn method_towards(self, size: Size) -> UsableMethod {
-        match size > self.first.allocation {
-            true => self.method_for_growth().clone(),
-            false => self.first,
+    pub(crate) fn method_towards(&self, size: Size) -> &UsableMethod {
+        if size > self.first.allocation {
+            self.method_for_growth()
+        } else {
+            &self.first
         }
     }
 
     /// The method for the next scale-up.
     pub(crate) fn method_for_growth(&self) -> &UsableMethod {
         let at_its_end = self.first.allocation > self.first.ceiling - self.first.grain();
-        self.beyond
-            .as_ref()
-            .filter(|_| at_its_end)
-            .unwrap_or(&self.first)
+        match &self.beyond {
+            Some(beyond) if at_its_end => beyond,
+            _ => &self.first,
+        }
     }
 }
 

@@ -1,13 +1,14 @@
-//! The first stage of a decision: one proposal for each resource of each guest, without regard to the other guests.
+//! The first three stages of a decision: one [`Proposal`] for each resource of each guest, without regard to the other guests.
 //!
-//! [`learn`] adds the measurements to the learned state and runs the policy. [`answer`] applies the rules for all policies, and
-//! [`judge`] turns the answer into a target or into the reason for no change. [`adjustment`] says how far the node may move the guest.
+//! [`learn`] adds the readings to the learned state, and runs the policy. [`measured`], [`need`] and [`allowance`] then only read that
+//! state. The other modules hold one rule each, with its part of all three stages.
 
 pub(crate) mod absence;
 pub(crate) mod adjustment;
-mod answer;
+pub(crate) mod allowance;
 mod boot_growth;
-mod cache_growth;
+mod bounds;
+pub(crate) mod cache_growth;
 pub(crate) mod failover_fit;
 mod judge;
 mod lead;
@@ -15,33 +16,57 @@ pub(crate) mod learn;
 pub(crate) mod least_size;
 pub(crate) mod live;
 mod measure;
+pub(crate) mod measured;
 pub(crate) mod methods;
+mod need;
 mod offline_vcpus;
 mod opted_out;
 mod outlook;
 mod page_cache;
-pub(crate) mod proposal;
 mod range;
-pub(crate) mod request;
+pub(crate) mod standing;
 pub(crate) mod surplus;
-mod unplugging;
+pub(crate) mod unplugging;
 pub(crate) mod watchdog;
 
 use std::borrow::Cow;
 use std::time::Duration;
 
 use vm_autoscale_model::{
-    Capability, CurrentSettings, Hold, HostLimits, Limits, MemoryOvercommit, Method, Mode, Moment,
-    OpenWindow, Power, Reason, Resource, ResourceSettings, Selection, Settings, Size, Snapshot,
-    VmSettings, VmView, Zone,
+    CurrentSettings, HostLimits, Limits, Moment, Reason, Resource, ResourceSettings, Selection,
+    Settings, Size, Snapshot, VmSettings, VmView, Zone,
 };
 
 use crate::gates;
 use crate::learned::Learned;
-use least_size::least_size;
+use allowance::Allowance;
+use learn::Findings;
+use measured::Measured;
 use methods::UsableMethod;
-use proposal::Proposal;
+use need::Need;
 use range::as_configured;
+use standing::Standing;
+
+/// The stages of one resource of one guest, before the node has answered.
+pub(crate) struct Proposal {
+    pub(crate) standing: Standing,
+    pub(crate) measured: Measured,
+    /// `None` if the resource has no method, or a reading is missing.
+    pub(crate) need: Option<Need>,
+    pub(crate) allowed: Allowance,
+}
+
+impl Proposal {
+    /// The proposal for a guest whose settings are unknown or unusable.
+    fn without_settings(vm: &VmView, resource: Resource, reason: Reason) -> Self {
+        Self {
+            standing: Standing::without_settings(vm, resource),
+            measured: Measured::readings(vm, resource, None),
+            need: None,
+            allowed: Allowance::nothing(reason),
+        }
+    }
+}
 
 /// What the evaluation of a guest knows about the memory of its node. All is false if that is unknown.
 #[derive(Debug, Clone, Copy, Default)]
@@ -104,29 +129,23 @@ pub(crate) fn proposals(
         for resource in Resource::ALL {
             let for_return =
                 opted_out::settings_for_return(vm, resource, current, snapshot, learned);
-            let held = |reason| Proposal::without_change(vm, resource, reason);
-            let proposal = match (&for_return, &managed, &selection) {
-                (Some(for_return), ..) => {
-                    let evaluation = Evaluation {
-                        has_opted_out: true,
-                        ..Evaluation::new(vm, for_return, snapshot, settings, node, now)
-                    };
-                    Some(evaluation.propose(vm, resource, learned))
-                }
-                (_, Some(managed), _) => Some(managed.propose(vm, resource, learned)),
-                (.., Selection::Unusable(why)) => {
-                    Some(held(Reason::BadSettings { why: why.clone() }))
-                }
+            if let Some(for_return) = &for_return {
+                let evaluation = Evaluation {
+                    is_selected: selection != Selection::No || vm.unreadable.is_some(),
+                    has_opted_out: true,
+                    ..Evaluation::new(vm, for_return, snapshot, settings, node, now)
+                };
+                proposals.push(evaluation.propose(vm, resource, learned));
+            } else if let Some(managed) = &managed {
+                proposals.push(managed.propose(vm, resource, learned));
+            } else if let Selection::Unusable(why) = &selection {
+                let reason = Reason::BadSettings { why: why.clone() };
+                proposals.push(Proposal::without_settings(vm, resource, reason));
+            } else if let Some(why) = &vm.unreadable {
                 // The tags of an unreadable VM are unknown, so it can have opted in.
-                _ => vm
-                    .unreadable
-                    .clone()
-                    .map(|why| held(Reason::Unreadable { why })),
-            };
-            proposals.extend(proposal.map(|proposal| Proposal {
-                is_selected: selection != Selection::No || vm.unreadable.is_some(),
-                ..proposal
-            }));
+                let reason = Reason::Unreadable { why: why.clone() };
+                proposals.push(Proposal::without_settings(vm, resource, reason));
+            }
         }
     }
     proposals
@@ -157,6 +176,8 @@ struct Evaluation<'a> {
     has_range: bool,
     /// Whether the guest has a price or a budget.
     is_billed: bool,
+    /// See [`Standing::is_selected`].
+    is_selected: bool,
     /// Whether the guest only gets back what the agent has taken: see [`opted_out`].
     has_opted_out: bool,
 }
@@ -185,69 +206,44 @@ impl<'a> Evaluation<'a> {
             shrinks_always: [false; 2],
             has_range: false,
             is_billed: own.is_billed(&settings.ledger),
+            is_selected: true,
             has_opted_out: false,
         }
     }
 
     fn propose(&self, vm: &VmView, resource: Resource, learned: &mut Learned) -> Proposal {
         let findings = self.learn(vm, resource, learned);
-        let mut proposal = self.judge(vm, resource, findings, learned);
-        if resource == Resource::Cpu {
-            self.allow_for_offline_vcpus(vm, &mut proposal, learned);
-            self.guard_vcpus(vm, &mut proposal, learned);
-            proposal.restores_vcpus = self.would_boot_reduced(vm);
-            proposal.follows_memory = self.own.memory_that_vcpus_follow(&vm.configured_options);
-        } else {
-            self.grow_at_boot(vm, &mut proposal, learned);
-        }
-        proposal.priority = self.vm_settings().priority;
-        proposal.is_automatic = self.vm_settings().mode == Mode::Auto;
-        proposal.has_opted_out = self.has_opted_out;
-        proposal.may_plug = proposal.is_automatic
-            && self
-                .vm_settings()
-                .uses(Method::VirtioMem, &vm.configured_options)
-            && self.widest.memory_max > vm.memory.configured
-            && matches!(vm.can.virtio_mem, Some(Capability::Now { .. }));
-        if resource == Resource::Memory && vm.owner == self.snapshot.node {
-            let balloon = &learned.state(vm.id, resource).balloon;
-            proposal.reclaimed = live::reclaimed(vm, balloon, self.widest.memory_max, self.now);
-            // DIMMs could not be taken back.
-            proposal.may_borrow = self.host.memory_overcommit == MemoryOvercommit::Auto
-                && proposal.verdict.method == Some(live::memory_method(vm));
-            let occupied = vm.memory.resident.get().unwrap_or_default();
-            let has = proposal
-                .verdict
-                .allocation
-                .get()
-                .map_or(Size::ZERO, Size::from);
-            let within_size = has.min(vm.configured_options.most_memory().into());
-            proposal.untouched = (within_size - occupied.into()).max(Size::ZERO);
-            proposal.has_range = self.has_range;
-            proposal.is_auto_ballooned =
-                vm.power == Power::Running && vm.memory.auto_ballooning().can_lower();
-            proposal.growth = live::growth(vm, balloon, self.now);
-            proposal.rises = learned.state(vm.id, resource).rise.goes_on(self.now);
-            proposal.lendable = (proposal.adjustment.as_ref())
-                .filter(|_| self.has_range)
-                .map_or(Size::ZERO, |it| it.lendable(occupied.into()));
-            proposal.grown_cache = cache_growth::held(vm, learned, self.now);
-            proposal.deflatable = live::deflatable(vm, balloon, self.now);
-            if proposal.verdict.method.is_some_and(Method::moves_balloon) && !self.has_opted_out {
-                let need = measure::current_usage(vm, Method::Balloon).to_mib();
-                proposal.least_size = least_size(self.own, &vm.configured_options, need);
+        let method = findings.as_ref().ok().map(|it| it.methods.first().method);
+        let measured = self.measured(vm, resource, method, learned);
+        let (need, allowed) = match findings {
+            Ok(Findings { methods, answer }) => match answer {
+                Ok(answer) => {
+                    let state = learned.state(vm.id, resource);
+                    let need = self.need(vm, methods.first(), answer, state);
+                    let allowed = self.allowance(vm, &methods, &need, learned);
+                    (Some(need), allowed)
+                }
+                Err(why) => (
+                    None,
+                    self.only_limits(vm, &methods, Reason::Unmeasured { why }),
+                ),
+            },
+            Err(reason) => {
+                let saturated = self.saturated_without_method(vm, resource, &reason);
+                (None, Allowance::nothing(saturated.unwrap_or(reason)))
             }
+        };
+        Proposal {
+            standing: self.standing(vm, resource),
+            measured,
+            need,
+            allowed: self.with_exceptions(vm, resource, allowed, learned),
         }
-        if let (Some(Hold::Release { why }), None) = (&vm.hold, &proposal.target)
-            && proposal.verdict.method.is_some()
-        {
-            proposal.verdict.reason = Reason::Releasing { why: why.clone() };
-            proposal.adjustment = None;
-        }
-        proposal.verdict.windows = self.open_windows();
-        proposal.verdict.misses_own_size = self.misses_own_size(vm, &proposal.verdict);
-        proposal.verdict.allow = self.own.allow;
-        proposal
+    }
+
+    /// Whether `resource` of `vm` counts in the account of this node's memory.
+    fn is_memory_of_node(&self, vm: &VmView, resource: Resource) -> bool {
+        resource == Resource::Memory && vm.owner == self.snapshot.node
     }
 
     fn vm_settings(&self) -> &VmSettings {
@@ -273,15 +269,6 @@ impl<'a> Evaluation<'a> {
     fn resting_size(&self, vm: &VmView, method: &UsableMethod, max: Size) -> Option<Size> {
         (!self.shrinks_always(method.method.resource()))
             .then(|| method.configured_size(vm).min(max))
-    }
-
-    fn open_windows(&self) -> Vec<OpenWindow> {
-        let open = self.current.windows.iter();
-        open.map(|(window, until)| OpenWindow {
-            name: window.name.clone(),
-            until: *until,
-        })
-        .collect()
     }
 
     fn rule(&self, resource: Resource) -> &ResourceSettings {

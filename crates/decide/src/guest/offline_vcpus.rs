@@ -6,35 +6,37 @@
 use vm_autoscale_model::{Cores, Method, Mode, Reason, Resource, Size, VmView};
 
 use super::Evaluation;
+use super::allowance::{Allowance, Step};
 use super::methods::{UsableMethod, usable_method};
-use super::proposal::Proposal;
 use crate::learned::Learned;
 
 impl Evaluation<'_> {
-    /// Changes the `proposal` for the CPU of a guest that has ignored its last plug.
+    /// Changes what is `allowed` for the CPU of a guest that has ignored its last plug.
     pub(super) fn allow_for_offline_vcpus(
         &self,
         vm: &VmView,
-        proposal: &mut Proposal,
+        allowed: &mut Allowance,
         learned: &Learned,
     ) {
         let Some(ignored) = learned.state(vm.id, Resource::Cpu).offline_vcpus.ignored else {
             return;
         };
-        if proposal.verdict.method != Some(Method::Vcpus) {
+        if allowed.method != Some(Method::Vcpus) {
             return;
         }
         let Ok(method) = usable_method(vm, Method::Vcpus, self.now, self.oldest) else {
             return;
         };
-        let (plugged, running) = (ignored.plugged, ignored.running);
-        let reason = Reason::GuestIgnores { plugged, running };
-        proposal.verdict.leaves_vcpus_offline = true;
-        proposal.adjustment = None;
+        let reason = Reason::GuestIgnores {
+            plugged: ignored.plugged,
+            running: ignored.running,
+        };
+        allowed.vcpus.are_left_offline = true;
+        allowed.offer.adjustment = None;
 
         // The configured vCPUs stay plugged, so that the guest has them after its next boot.
         let configured = method.configured_size(vm);
-        let kept = Size::from(Cores::whole(running)).max(configured);
+        let kept = Size::from(Cores::whole(ignored.running)).max(configured);
         let can_unplug = self.vm_settings().mode == Mode::Auto
             && method.no_shrink.is_none()
             && vm.set_by_agent.contains(&Method::Vcpus)
@@ -44,18 +46,15 @@ impl Evaluation<'_> {
                 allocation: method.position,
                 ..method
             };
-            return proposal.set_target(all, kept, reason);
+            return allowed.permit(Step::new(all, kept), reason);
         }
 
-        let may_retry = ignored.may_retry(self.now);
-        proposal
-            .target
-            .take_if(|(method, to)| method.grows_to(*to) && !may_retry);
-        if proposal.target.is_none()
-            && proposal.recommended.is_none()
-            && vm.running_changes.is_empty()
+        if !ignored.may_retry(self.now) {
+            allowed.step.take_if(|step| step.method.grows_to(step.to));
+        }
+        if allowed.step.is_none() && allowed.recommended.is_none() && vm.running_changes.is_empty()
         {
-            proposal.verdict.reason = reason;
+            allowed.reason = reason;
         }
     }
 }

@@ -5,11 +5,10 @@
 //! [`crate::node::memory_rule`] serves this cache after needs and before idle caches. [`super::cache_growth`] goes on above that size.
 
 use vm_autoscale_model::report::MANY_CACHE_MISSES;
-use vm_autoscale_model::{Mib, Moment, Reason, Resource, Size, VmView};
+use vm_autoscale_model::{BoundCause, Mib, Moment, Reason, Resource, Size, VmView};
 
 use super::Evaluation;
-use super::adjustment::GrowReason;
-use super::answer::PolicyAnswer;
+use super::bounds::{Bound, Wanted};
 use super::methods::UsableMethod;
 use crate::learned::ResourceLearned;
 use crate::policy::SHORTAGE_FACTOR;
@@ -32,49 +31,77 @@ pub(super) fn record_cache_misses(vm: &VmView, state: &mut ResourceLearned, now:
         .map(|until| until.min(now + CACHE_KEPT_AFTER_SHRINK));
 }
 
+/// What a guest below its configured size can get for a cache that is too small.
+pub(super) enum CacheWish {
+    /// This `size` from the spare memory of the node, for a guest that `reads` this much each second.
+    Spare { size: Size, reads: Mib },
+    /// Its NUMA nodes are full.
+    NoCapacity,
+}
+
 impl Evaluation<'_> {
-    /// Asks for spare memory if the guest's cache is too small. If it was too small recently, protects it until `until`.
-    pub(super) fn follow_cache(
+    /// The end of the protection of a cache that was too small recently, and the most that the guest may have for it.
+    fn protected_cache(
         &self,
         vm: &VmView,
         method: &UsableMethod,
-        until: Moment,
-        answer: &mut PolicyAnswer,
-    ) {
-        if self.used_up_budget(vm, Resource::Memory).is_some() {
-            return;
+        state: &ResourceLearned,
+        wanted: &Wanted,
+    ) -> Option<(Moment, Size)> {
+        let until = state.keep_cache_until?;
+        // A scale-up for the need keeps its own size and reason.
+        if wanted.size > method.allocation || self.used_up_budget(vm, Resource::Memory).is_some() {
+            return None;
         }
-        let has = method.allocation;
         let configured_size = vm.configured_options.most_memory();
         let most = Size::from(configured_size.min(self.limits(vm, method).memory_max));
-        let most = method.valid_sizes.stop_at_most(most.min(method.ceiling));
+        Some((
+            until,
+            method.valid_sizes.stop_at_most(most.min(method.ceiling)),
+        ))
+    }
 
-        // A scale-up for the need keeps its own size and reason.
-        if answer.wanted > has {
-            return;
-        }
+    /// Keeps the policy from taking a cache that was too small recently.
+    pub(super) fn cache_floor(
+        &self,
+        vm: &VmView,
+        method: &UsableMethod,
+        state: &ResourceLearned,
+        wanted: &Wanted,
+    ) -> Option<Bound> {
         // Any other guest keeps its configured size anyway.
-        if self.shrinks_always(Resource::Memory) {
-            if has > most {
-                answer.wanted = answer.wanted.max(most);
-            } else if answer.wanted < has {
-                (answer.wanted, answer.reason) = (has, Reason::KeepsCache { until });
-            }
-            answer.limit_next_shrink(method, most, Some(until));
+        if !self.shrinks_always(Resource::Memory) {
+            return None;
         }
+        let (until, most) = self.protected_cache(vm, method, state, wanted)?;
+        let floor = Bound::floor(BoundCause::Cache, most.min(method.allocation)).until(until);
+        // A grown guest still shrinks, for the reason of its policy.
+        if method.allocation > most {
+            Some(floor)
+        } else {
+            Some(floor.because(Reason::KeepsCache { until }))
+        }
+    }
+
+    /// `None` unless the guest's cache is too small now.
+    pub(super) fn cache_wish(
+        &self,
+        vm: &VmView,
+        method: &UsableMethod,
+        state: &ResourceLearned,
+        wanted: &Wanted,
+    ) -> Option<CacheWish> {
+        let reads = many_misses(vm)?;
+        let (_, most) = self.protected_cache(vm, method, state, wanted)?;
         // A scale-up would end auto-ballooning, which gives the guest the spare memory of the node anyway.
-        let misses = many_misses(vm)
-            .filter(|_| method.grows_to(most) && !vm.memory.auto_ballooning().can_lower());
-        let next = || size_for_cache(vm, method, has * SHORTAGE_FACTOR, most);
-        match misses.map(|reads| (reads, next())) {
-            Some((reads, Some(size))) => {
-                answer
-                    .from_spare
-                    .get_or_insert((size, GrowReason::Cache(reads)));
-            }
-            Some((_, None)) => answer.reason = Reason::NoMemoryForCache,
-            None => {}
+        if !method.grows_to(most) || vm.memory.auto_ballooning().can_lower() {
+            return None;
         }
+        let size = size_for_cache(vm, method, method.allocation * SHORTAGE_FACTOR, most);
+        Some(size.map_or(CacheWish::NoCapacity, |size| CacheWish::Spare {
+            size,
+            reads,
+        }))
     }
 }
 

@@ -5,10 +5,13 @@
 
 use std::time::Duration;
 
-use vm_autoscale_model::{Mode, Moment, NextShrink, Reason, Resource, Size, VmView};
+use vm_autoscale_model::{
+    BoundCause, Mode, Moment, NextShrink, Outlook, Reason, Resource, Size, VmView,
+};
 
-use super::answer::PolicyAnswer;
+use super::bounds::{Bound, Wanted};
 use super::methods::UsableMethod;
+use super::need::Need;
 use super::range::Range;
 use super::{Evaluation, live, watchdog};
 use crate::gates;
@@ -32,6 +35,51 @@ impl Surplus {
         let stops = &self.method.valid_sizes;
         let end = stops.stop_at_most(size - amount.max(WORTHWHILE.into()));
         end.max(self.least).min(size)
+    }
+}
+
+/// One part of a surplus, and the time at which it goes back even if no other guest needs it.
+pub(super) struct Unused {
+    /// The size without this part.
+    pub(super) size: Size,
+    pub(super) due: Moment,
+    pub(super) cause: BoundCause,
+    pub(super) reason: Reason,
+    /// Whether other guests can have it before that time.
+    pub(super) is_offered: bool,
+}
+
+impl Unused {
+    /// The cap that takes this part back once it is due.
+    pub(super) fn cap(&self, method: &UsableMethod, wanted: &Wanted, now: Moment) -> Option<Bound> {
+        let is_due = self.due <= now && wanted.is_unasked(method);
+        if !is_due || !method.shrinks_to(self.size) || self.size >= wanted.size {
+            return None;
+        }
+        let cap = Bound::cap(self.cause, self.size).because(self.reason.clone());
+        Some(cap.with_enough(wanted.enough.min(self.size)))
+    }
+
+    /// Makes that cap the next shrink of the `outlook`, unless the policy has an earlier one.
+    pub(super) fn announce(&self, outlook: &mut Outlook, method: &UsableMethod, now: Moment) {
+        let is_next = (outlook.shrink.as_ref()).is_none_or(|next| self.due < next.not_before);
+        if is_next && method.shrinks_to(self.size) {
+            outlook.shrink = Some(NextShrink {
+                to: method.amount(self.size),
+                not_before: self.due.max(now),
+                peak: None,
+                watch_first: false,
+            });
+        }
+    }
+
+    /// The size to which other guests can reduce this one now; infinite if they cannot.
+    pub(super) fn offered(&self) -> Size {
+        if self.is_offered {
+            self.size
+        } else {
+            Size::INFINITE
+        }
     }
 }
 
@@ -76,48 +124,16 @@ impl Evaluation<'_> {
             .goes_on(self.now)
     }
 
-    /// Lowers the size that the policy wants to `size` once that is `due`, and announces it until then.
-    pub(super) fn return_surplus(
-        &self,
-        method: &UsableMethod,
-        size: Size,
-        due: Moment,
-        reason: Reason,
-        answer: &mut PolicyAnswer,
-    ) {
-        if !method.shrinks_to(size) {
-            return;
-        }
-        if due <= self.now && answer.is_unasked(method) && size < answer.wanted {
-            answer.wanted = size;
-            answer.enough = answer.enough.min(size);
-            answer.reason = reason;
-        }
-        if let Some(outlook) = &mut answer.outlook
-            && outlook
-                .shrink
-                .as_ref()
-                .is_none_or(|next| due < next.not_before)
-        {
-            outlook.shrink = Some(NextShrink {
-                to: method.amount(size),
-                not_before: due.max(self.now),
-                peak: None,
-                watch_first: false,
-            });
-        }
-    }
-
-    /// The surplus in `answer`, as far as the guest can give it up now. No cooldown and no watch time delays that.
+    /// The surplus beyond the `need`, as far as the guest can give it up now. No cooldown and no watch time delays that.
     pub(super) fn surplus(
         &self,
         vm: &VmView,
         method: &UsableMethod,
         range: &Range,
-        answer: &PolicyAnswer,
+        need: &Need,
         learned: &Learned,
     ) -> Option<Surplus> {
-        let least = answer.without_lead.min(answer.without_cache);
+        let least = need.without_lead.min(need.without_cache);
         if !method.shrinks_to(least)
             || method.no_shrink.is_some()
             || self.rises(vm, learned)
@@ -132,11 +148,11 @@ impl Evaluation<'_> {
         } else {
             self.check_obstacles(vm, method, false, learned).ok()?;
         }
-        let least = range.stop_for(method, least.max(answer.promised));
+        let least = range.stop_for(method, least.max(need.promised()));
         let method = method.in_one_step();
         let least = (self.shrink(vm, &method, least, Duration::ZERO, None, learned)).ok()?;
         Some(Surplus {
-            without_lead: answer.without_lead.max(least).min(method.allocation),
+            without_lead: need.without_lead.max(least).min(method.allocation),
             least,
             method,
         })

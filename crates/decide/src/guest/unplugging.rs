@@ -9,10 +9,23 @@
 use vm_autoscale_model::{Cores, Method, MethodObstacle, Mode, Power, Reason, Size, VmView};
 
 use super::Evaluation;
-use super::methods::{UsableMethod, usable_method};
-use super::proposal::Proposal;
+use super::allowance::{Allowance, Step};
+use super::methods::usable_method;
 use crate::gates;
 use crate::learned::Learned;
+
+/// The part of an allowance that is only about the vCPUs of a VM.
+#[derive(Default)]
+pub(crate) struct Vcpus {
+    /// See [`vm_autoscale_model::Verdict::leaves_vcpus_offline`].
+    pub(crate) are_left_offline: bool,
+    /// See [`vm_autoscale_model::Verdict::keeps_vcpus`].
+    pub(crate) are_kept: bool,
+    /// Whether the file of the stopped VM is to get its configured vCPUs back.
+    pub(crate) are_restored: bool,
+    /// The limit of a shrink, if the guest may leave vCPUs offline.
+    pub(crate) unplugging: Option<Box<Unplugging>>,
+}
 
 /// How a VM shrinks while it is not known to bring vCPUs online.
 pub(crate) struct Unplugging {
@@ -23,20 +36,21 @@ pub(crate) struct Unplugging {
 }
 
 enum Test {
-    Plug(UsableMethod, Size),
+    Plug(Step),
     UnplugOne,
     /// No test is possible now, for this reason.
     Waits(Reason),
 }
 
 impl Evaluation<'_> {
-    /// Adds the [`Unplugging`] to the `proposal` for the CPU of a guest that has not passed the test.
-    pub(super) fn guard_vcpus(&self, vm: &VmView, proposal: &mut Proposal, learned: &Learned) {
+    /// Adds the [`Unplugging`] to what is `allowed` for the CPU of a guest that has not passed the test.
+    pub(super) fn guard_vcpus(&self, vm: &VmView, allowed: &mut Allowance, learned: &Learned) {
         let known = learned.state(vm.id, Method::Vcpus.resource()).offline_vcpus;
-        proposal.verdict.keeps_vcpus = known.comes_back == Some(false);
+        allowed.vcpus.are_kept = known.comes_back == Some(false);
+        allowed.vcpus.are_restored = self.would_boot_reduced(vm);
         if known.comes_back == Some(true)
             || vm.cpu.is_known_to_online
-            || proposal.verdict.method != Some(Method::Vcpus)
+            || allowed.method != Some(Method::Vcpus)
         {
             return;
         }
@@ -50,7 +64,7 @@ impl Evaluation<'_> {
         let is_reduced = more <= keeps;
         // One more vCPU for a moment is safer than a lost one, so only a maximum of the admin forbids it.
         let most = if self.vm_settings().cpu.max.is_some() {
-            proposal.verdict.max.map_or(Size::ZERO, Size::from)
+            allowed.max.map_or(Size::ZERO, Size::from)
         } else {
             method.ceiling
         };
@@ -59,7 +73,7 @@ impl Evaluation<'_> {
         let plug = ((is_reduced || has_slot) && known.may_test(self.now))
             .then(|| self.grow(vm, &method, more, true, learned));
         let test = match plug {
-            Some(Ok(to)) => Test::Plug(method.clone(), to),
+            Some(Ok(to)) => Test::Plug(Step::new(method.clone(), to)),
             _ if has_failed => Test::Waits(MethodObstacle::OfflineVcpus.into()),
             Some(Err(why)) if is_reduced || !matches!(why, Reason::NoFailoverFit { .. }) => {
                 Test::Waits(why)
@@ -68,18 +82,18 @@ impl Evaluation<'_> {
         };
         if matches!(test, Test::Waits(_)) && !method.shrinks_to(keeps) {
             // The node must take the vCPUs that it lacks from another VM.
-            if let Some(adjustment) = &mut proposal.adjustment {
+            if let Some(adjustment) = &mut allowed.offer.adjustment {
                 adjustment.shrinks_to = None;
             }
-            if let Some(outlook) = proposal.verdict.outlook.as_mut().filter(|_| has_failed) {
+            if has_failed && let Some(outlook) = &mut allowed.outlook {
                 outlook.shrink = None;
             }
         }
-        proposal.unplugging = Some(Box::new(Unplugging { keeps, test }));
+        allowed.vcpus.unplugging = Some(Box::new(Unplugging { keeps, test }));
     }
 
     /// Whether the file of a stopped VM has fewer vCPUs than it is to boot with.
-    pub(super) fn would_boot_reduced(&self, vm: &VmView) -> bool {
+    fn would_boot_reduced(&self, vm: &VmView) -> bool {
         let configured = Method::Vcpus.size_at_start(&vm.configured_options);
         vm.power == Power::Stopped
             && vm.owner == self.snapshot.node
@@ -94,26 +108,21 @@ impl Evaluation<'_> {
     }
 }
 
-impl Proposal {
-    /// Replaces a shrink below the configured vCPUs by the next step of the test.
-    pub(crate) fn test_before_unplugging(&mut self) {
-        let Some(Unplugging { keeps, test }) = self.unplugging.take().map(|it| *it) else {
-            return;
-        };
-        let goes_below =
-            |(method, to): &mut (UsableMethod, Size)| method.shrinks_to(*to) && *to < keeps;
-        let Some((method, _)) = self.target.take_if(goes_below) else {
-            return;
-        };
-        let reason = self.verdict.reason.clone();
-        match test {
-            _ if method.shrinks_to(keeps) => self.set_target(method, keeps, reason),
-            Test::Plug(method, to) => self.set_target(method, to, Reason::TestsVcpus),
-            Test::UnplugOne => {
-                let to = method.allocation - method.least_step_down();
-                self.set_target(method, to, reason);
-            }
-            Test::Waits(why) => self.verdict.reason = why,
+impl Unplugging {
+    /// Whether `step` is a shrink below the configured vCPUs.
+    pub(crate) fn forbids(&self, step: &Step) -> bool {
+        step.method.shrinks_to(step.to) && step.to < self.keeps
+    }
+
+    /// What replaces such a `step` and its `reason`: the shrink to the configured vCPUs, and from there the test.
+    pub(crate) fn instead_of(&self, step: &Step, reason: &Reason) -> (Option<Step>, Reason) {
+        let method = &step.method;
+        let shrink = |to| (Some(Step::new(method.clone(), to)), reason.clone());
+        match &self.test {
+            _ if method.shrinks_to(self.keeps) => shrink(self.keeps),
+            Test::Plug(plug) => (Some(plug.clone()), Reason::TestsVcpus),
+            Test::UnplugOne => shrink(method.allocation - method.least_step_down()),
+            Test::Waits(why) => (None, why.clone()),
         }
     }
 }

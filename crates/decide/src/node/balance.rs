@@ -1,29 +1,30 @@
 //! Moves guests towards their target sizes. Each change has a cost, so a few guests move by a large step, instead of all
 //! guests by a small one.
 //!
-//! All functions take the proposals for one resource.
+//! All functions take the grants for one resource.
 
 use vm_autoscale_model::{Amount, GuestKind, Reason, ReclaimCause, Resource, Size};
 
+use super::grant::Grant;
 use crate::guest::adjustment::{Adjustment, GrowReason, worthwhile};
-use crate::guest::proposal::Proposal;
+use crate::guest::allowance::Step;
 
 /// The allocation that the planned shrinks free. Of a container, the node counts only the memory above its configured size.
-pub(super) fn planned_shrinks(proposals: &[&mut Proposal]) -> Size {
-    let freed = |p: &Proposal| {
-        let counted = match (p.kind, p.verdict.resource, &p.adjustment) {
+pub(super) fn planned_shrinks(grants: &[&mut Grant]) -> Size {
+    let freed = |g: &Grant| {
+        let counted = match (g.standing().kind, g.standing().resource, g.adjustment()) {
             (GuestKind::Qemu, ..) => Size::INFINITE,
             (_, Resource::Memory, Some(it)) => it.current - it.configured,
             _ => Size::ZERO,
         };
-        (-p.allocation_delta()).min(counted).max(Size::ZERO)
+        (-g.allocation_delta()).min(counted).max(Size::ZERO)
     };
-    proposals.iter().map(|p| freed(p)).sum()
+    grants.iter().map(|g| freed(g)).sum()
 }
 
 /// One of the guests among which a resource is divided.
 pub(super) struct GuestTarget<'a> {
-    pub(super) proposal: &'a mut Proposal,
+    pub(super) grant: &'a mut Grant,
     pub(super) adjustment: Adjustment,
     /// The allocation after the running and the planned changes.
     pub(super) current: Size,
@@ -33,22 +34,22 @@ pub(super) struct GuestTarget<'a> {
 }
 
 /// The guests that can shrink or grow for the node. The target size of each starts as its present size.
-pub(super) fn targets<'a>(proposals: &'a mut [&mut Proposal]) -> Vec<GuestTarget<'a>> {
-    let party = |proposal: &'a mut &mut Proposal| {
-        let adjustment = proposal.adjustment.clone()?;
-        let current = proposal
-            .target
+pub(super) fn targets<'a>(grants: &'a mut [&mut Grant]) -> Vec<GuestTarget<'a>> {
+    let party = |grant: &'a mut &mut Grant| {
+        let adjustment = grant.adjustment()?.clone();
+        let current = grant
+            .step
             .as_ref()
-            .map_or(adjustment.current, |(_, to)| *to);
+            .map_or(adjustment.current, |step| step.to);
         Some(GuestTarget {
-            proposal,
+            grant,
             adjustment,
             current,
             target: current,
             least: current,
         })
     };
-    proposals.iter_mut().filter_map(party).collect()
+    grants.iter_mut().filter_map(party).collect()
 }
 
 /// Shrinks the guests that are furthest above their target sizes until `amount` is freed. A guest that cannot shrink yet
@@ -82,7 +83,7 @@ pub(super) fn reclaim(targets: &mut [GuestTarget<'_>], amount: Size, cause: Recl
                 ),
                 cause: Some(cause),
             };
-            guest.proposal.set_target(method.clone(), to, reason);
+            guest.grant.plan(Step::new(method.clone(), to), reason);
         }
     }
     freed
@@ -104,9 +105,9 @@ pub(super) fn hand_out_spare(
         let Some(reach) = guest.adjustment.grows_to else {
             continue;
         };
-        let least = reach.min(guest.current + worthwhile(guest.proposal.verdict.resource));
+        let least = reach.min(guest.current + worthwhile(guest.grant.standing().resource));
         let most = reach.min(guest.current + spare - given);
-        if least <= most && guest.proposal.refused.is_none() {
+        if least <= most && guest.grant.refused.is_none() {
             given += guest.grow(guest.target.clamp(least, most));
         }
     }
@@ -146,13 +147,13 @@ impl GuestTarget<'_> {
             GrowReason::Return { .. } => Reason::GetsBack {
                 original: method.amount(self.adjustment.resting_size),
             },
-            GrowReason::Rise => self.proposal.verdict.reason.clone(),
+            GrowReason::Rise => self.grant.reason.clone(),
             GrowReason::Start => Reason::JustStarted,
             GrowReason::Cache(reads) => Reason::CacheTooSmall {
                 reads: Amount::Memory(reads),
             },
         };
-        self.proposal.set_target(method, to, reason);
+        self.grant.plan(Step::new(method, to), reason);
         self.adjustment.shrinks_to = None;
         to - std::mem::replace(&mut self.current, to)
     }

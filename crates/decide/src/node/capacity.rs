@@ -2,7 +2,7 @@
 
 use vm_autoscale_model::{Amount, Cores, Mib, Reason, Resource, Size};
 
-use crate::guest::request::{Grant, Request};
+use super::request::{Portion, Request};
 
 /// Hysteresis, as a fraction of the node: a request that was refused recently is granted only when this much is free
 /// beyond its smallest step. Without it, small amounts would each cause a change.
@@ -58,7 +58,7 @@ impl Capacity {
 
     /// Divides the capacity among `requests` of equal priority, in whole steps: each request gets its amount or an equal
     /// part, whichever is less. Urgent requests for memory come first, and do not wait for a larger capacity.
-    pub(super) fn share(&mut self, requests: &[Request]) -> Vec<Grant> {
+    pub(super) fn share(&mut self, requests: &[Request]) -> Vec<Portion> {
         let resource = self.resource;
         let is_urgent = |request: &Request| request.urgent && resource == Resource::Memory;
         let (urgent, others): (Vec<_>, Vec<_>) = requests.iter().copied().partition(is_urgent);
@@ -69,7 +69,7 @@ impl Capacity {
 
     /// Divides the capacity among requests that can wait. All requests for CPU can: a shortage only slows a VM down, and each
     /// step costs a call of `qm`.
-    fn share_or_wait(&mut self, resource: Resource, requests: &[Request]) -> Vec<Grant> {
+    fn share_or_wait(&mut self, resource: Resource, requests: &[Request]) -> Vec<Portion> {
         let is_behind_higher_priority = self.reserved > Size::ZERO;
         let refused = requests.iter().filter(|request| request.was_refused);
         self.reserved = refused
@@ -91,26 +91,31 @@ impl Capacity {
         let fits = |request: &Request| before.left >= awaited(request);
         let (fitting, waiting): (Vec<_>, Vec<_>) = requests.iter().copied().partition(fits);
         let granted = self.grant(resource, &fitting);
-        let refusal = |request: &Request| match self.left < request.grain {
-            true => self.host_full(resource, request),
-            false => Reason::WaitsForCapacity {
+        let refusal = |request: &Request| {
+            if self.left < request.grain {
+                return self.host_full(resource, request);
+            }
+            Reason::WaitsForCapacity {
                 resource,
                 wanted: resource.amount(awaited(request)),
                 free: resource.amount(self.left),
                 committed: self.committed_amount(resource, request),
-            },
+            }
         };
         let refusals = waiting.iter().map(refusal).map(Err).collect();
         merge(requests, fits, [granted, refusals])
     }
 
     /// Divides the capacity at once, whether it is reserved or not.
-    fn grant(&mut self, resource: Resource, requests: &[Request]) -> Vec<Grant> {
+    fn grant(&mut self, resource: Resource, requests: &[Request]) -> Vec<Portion> {
         let before = self.clone();
         let granted = divide(&mut self.left, requests);
-        let grant = |(granted, request): (Size, &Request)| match granted > Size::ZERO {
-            true => Ok(granted),
-            false => Err(before.host_full(resource, request)),
+        let grant = |(granted, request): (Size, &Request)| {
+            if granted > Size::ZERO {
+                Ok(granted)
+            } else {
+                Err(before.host_full(resource, request))
+            }
         };
         granted.into_iter().zip(requests).map(grant).collect()
     }
@@ -143,12 +148,15 @@ impl Capacity {
 pub(super) fn merge(
     requests: &[Request],
     is_first: impl Fn(&Request) -> bool,
-    groups: [Vec<Grant>; 2],
-) -> Vec<Grant> {
+    groups: [Vec<Portion>; 2],
+) -> Vec<Portion> {
     let [mut first, mut second] = groups.map(Vec::into_iter);
-    let grant = |request| match is_first(request) {
-        true => first.next(),
-        false => second.next(),
+    let grant = |request| {
+        if is_first(request) {
+            first.next()
+        } else {
+            second.next()
+        }
     };
     requests.iter().filter_map(grant).collect()
 }
@@ -181,7 +189,7 @@ fn divide(left: &mut Size, requests: &[Request]) -> Vec<Size> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::guest::request::Demand;
+    use crate::node::request::Demand;
     use vm_autoscale_model::GuestKind;
 
     /// The grants from `capacity` for requests, each with its amount and its step.

@@ -66,7 +66,7 @@ pub(super) fn floors(
     }));
     let division = Claim::divide(&claims, free, kept_free);
     let floor = |(guest, (_, claim)): (&GuestTarget<'_>, &(Size, Claim))| {
-        if guest.proposal.has_range {
+        if guest.grant.standing().has_range {
             Size::ZERO
         } else {
             claim.size(division)
@@ -110,7 +110,7 @@ impl Claim {
     /// The claim of a `guest` from which nothing is taken below `floor`.
     fn of(guest: &GuestTarget<'_>, floor: Size, within_bound: Option<f64>) -> Self {
         let adjustment = &guest.adjustment;
-        let priority = Reverse(guest.proposal.priority);
+        let priority = Reverse(guest.grant.standing().priority);
         let rank = |purpose| Rank::Priority(priority, purpose);
         let configured = adjustment.configured_share();
         let rank_of_configured = if adjustment.is_filled_at_boot {
@@ -122,8 +122,9 @@ impl Claim {
         };
         let recent = adjustment.in_use.min(adjustment.configured);
         let peak = adjustment.peak_size.min(adjustment.configured);
-        let gives =
-            within_bound.is_some() && guest.proposal.has_range && !adjustment.is_filled_at_boot;
+        let gives = within_bound.is_some()
+            && guest.grant.standing().has_range
+            && !adjustment.is_filled_at_boot;
         let below_configured = if gives {
             let half = (adjustment.configured * KEPT_FROM_GROWTH).min(configured);
             [

@@ -12,8 +12,8 @@ use vm_autoscale_model::{
 use super::balance::{self, GuestTarget};
 use super::capacity::{Capacity, merge};
 use super::division::Division;
-use crate::guest::proposal::{self, Proposal};
-use crate::guest::request::{Demand, Grant, Request};
+use super::grant::{self, Grant};
+use super::request::{Demand, Portion, Request};
 use crate::readings::{pending_growth, pending_release, running, unselected};
 
 /// The CPU under the limits of the node.
@@ -26,31 +26,32 @@ struct CpuCapacity {
     being_freed: Size,
 }
 
-/// Grants the `proposals` for CPU. If some are refused, reclaims idle vCPUs for them; otherwise returns spare vCPUs.
-pub(crate) fn apply(proposals: &mut [&mut Proposal], snapshot: &Snapshot, limits: &HostLimits) {
+/// Grants the `grants` for CPU. If some are refused, reclaims idle vCPUs for them; otherwise returns spare vCPUs.
+pub(crate) fn apply(grants: &mut [&mut Grant], snapshot: &Snapshot, limits: &HostLimits) {
     let mut cpu = CpuCapacity::new(snapshot, limits);
     if let Ok(cpu) = &mut cpu {
-        let returned = proposals
-            .iter()
-            .map(|p| p.allocation_delta().clamp(Size::ZERO, p.owed));
+        let returned = grants.iter().map(|g| {
+            g.allocation_delta()
+                .clamp(Size::ZERO, g.allowed().scale_up.owed)
+        });
         cpu.capacity.left -= returned.sum();
     }
-    for priority in proposal::growing_priorities(proposals) {
-        proposal::serve(proposals, Demand::Extra, priority, |all| match &mut cpu {
+    for priority in grant::growing_priorities(grants) {
+        grant::serve(grants, Demand::Extra, priority, |all| match &mut cpu {
             Ok(cpu) => cpu.share(all),
             Err(why) => vec![Err(Reason::Unmeasured { why: why.clone() }); all.len()],
         });
     }
     let Ok(cpu) = cpu else { return };
-    if proposals.iter().any(|p| p.refused.is_some()) {
-        cpu.reclaim(proposals);
+    if grants.iter().any(|g| g.refused.is_some()) {
+        cpu.reclaim(grants);
     } else {
         // vCPUs that were reclaimed for a waiting VM are not spare.
         let spare = cpu.capacity.left - cpu.capacity.hysteresis * 2.0;
-        let mut vms = balance::targets(proposals);
+        let mut vms = balance::targets(grants);
         let lacks = |vm: &GuestTarget<'_>| {
             (
-                Reverse(vm.proposal.priority),
+                Reverse(vm.grant.standing().priority),
                 vm.adjustment.grows_to.unwrap_or(vm.current) - vm.current,
             )
         };
@@ -82,7 +83,8 @@ impl CpuCapacity {
             let left = ratio.times(whole) - allocated;
             if left < capacity.left {
                 idle = Some(capacity.left);
-                (capacity.left, capacity.committed) = (left, allocated);
+                capacity.left = left;
+                capacity.committed = allocated;
             }
         }
         Ok(Self {
@@ -93,7 +95,7 @@ impl CpuCapacity {
     }
 
     /// `cpu_overcommit` does not apply to containers: they share the part of the idle CPU time that the VMs leave.
-    fn share(&mut self, requests: &[Request]) -> Vec<Grant> {
+    fn share(&mut self, requests: &[Request]) -> Vec<Portion> {
         let Some(idle) = self.idle else {
             return self.capacity.share(requests);
         };
@@ -105,33 +107,35 @@ impl CpuCapacity {
             .capacity
             .with_only(idle - (before - self.capacity.left));
         let containers = rest.share(&containers);
-        (self.capacity.left, self.idle) = (self.capacity.left.min(rest.left), Some(rest.left));
+        self.capacity.left = self.capacity.left.min(rest.left);
+        self.idle = Some(rest.left);
         merge(requests, is_vm, [vms, containers])
     }
 
     /// Takes the missing vCPUs for each refused VM from VMs up to its priority. Nothing is taken if all unused vCPUs
     /// together are not enough for one step.
-    fn reclaim(&self, proposals: &mut [&mut Proposal]) {
+    fn reclaim(&self, grants: &mut [&mut Grant]) {
         let Some(mut idle) = self.idle else { return };
-        let mut free = self.capacity.left + self.being_freed + balance::planned_shrinks(proposals);
-        let refused = proposals
+        let mut free = self.capacity.left + self.being_freed + balance::planned_shrinks(grants);
+        let refused = grants
             .iter()
-            .filter_map(|p| Some((p.priority, p.refused?)));
+            .filter_map(|g| Some((g.standing().priority, g.refused?)));
         let mut refused: Vec<_> = refused.filter(|(_, r)| r.kind == GuestKind::Qemu).collect();
         refused.sort_by_key(|(priority, _)| Reverse(*priority));
         for (priority, request) in refused {
             let wanted = request.extra.min(idle);
-            let hysteresis = match request.urgent {
-                true => Size::ZERO,
-                false => self.capacity.hysteresis,
+            let hysteresis = if request.urgent {
+                Size::ZERO
+            } else {
+                self.capacity.hysteresis
             };
-            let mut donors = balance::targets(proposals);
+            let mut donors = balance::targets(grants);
             donors.retain(|vm| {
-                vm.proposal.priority <= priority && vm.adjustment.shrinks_to.is_some()
+                vm.grant.standing().priority <= priority && vm.adjustment.shrinks_to.is_some()
             });
             let part = |vm: &GuestTarget<'_>| {
                 (
-                    vm.proposal.priority,
+                    vm.grant.standing().priority,
                     (vm.current - vm.adjustment.peak_size).max(Size::ZERO),
                 )
             };
@@ -142,10 +146,8 @@ impl CpuCapacity {
             let amount = wanted + hysteresis - free;
             let division = Division::new(amount, donors.iter().map(part));
             for vm in &mut donors {
-                (vm.target, vm.least) = (
-                    vm.current - division.share_of(&[part(vm)]),
-                    vm.adjustment.peak_size,
-                );
+                vm.target = vm.current - division.share_of(&[part(vm)]);
+                vm.least = vm.adjustment.peak_size;
             }
             free += balance::reclaim(&mut donors, amount, ReclaimCause::CpuOvercommit);
             // The next request must not count on the same capacity.

@@ -6,31 +6,31 @@ use vm_autoscale_model::{
 };
 
 use super::capacity::Capacity;
+use super::grant::Grant;
 use super::memory::NodeMemory;
 use super::memory_rule::{capacity_for, refused_below_configured_size};
 use super::overcommit::overcommit;
+use super::request::Demand;
 use crate::guest::failover_fit;
-use crate::guest::proposal::Proposal;
-use crate::guest::request::Demand;
 use crate::readings::running;
 
-/// The memory that is free for starting guests after the `proposals` were granted. Memory reclaimed from Windows does not
+/// The memory that is free for starting guests after the `grants` were granted. Memory reclaimed from Windows does not
 /// count.
 pub(crate) fn memory_capacity(
-    proposals: &[&mut Proposal],
+    grants: &[&mut Grant],
     memory: &NodeMemory,
     snapshot: &Snapshot,
 ) -> MemoryCapacity {
-    let adjustments = proposals.iter().filter_map(|p| p.adjustment.as_ref());
+    let adjustments = grants.iter().filter_map(|g| g.adjustment());
     let adjustments =
         adjustments.filter(|adjustment| adjustment.can_shrink && !adjustment.is_filled_at_boot);
     let idle = adjustments.map(|adjustment| {
         (adjustment.current - adjustment.in_use.max(adjustment.least)).max(Size::ZERO)
     });
     let reclaimable = memory.being_freed + idle.sum();
-    let lacks = shortage(proposals, memory, snapshot);
+    let lacks = shortage(grants, memory, snapshot);
     let mib = |size: Size| size.max(Size::ZERO).to_mib();
-    let overcommit = overcommit(proposals, memory, snapshot);
+    let overcommit = overcommit(grants, memory, snapshot);
     MemoryCapacity {
         can_start: mib(memory.uncommitted()),
         can_start_after_reclaiming: mib(memory.uncommitted() + reclaimable)
@@ -44,9 +44,9 @@ pub(crate) fn memory_capacity(
 
 /// The memory that the node lacks for its reserve, for the configured sizes that guests need, and for `make-room`. Negative if some is
 /// left.
-fn shortage(proposals: &[&mut Proposal], memory: &NodeMemory, snapshot: &Snapshot) -> Size {
+fn shortage(grants: &[&mut Grant], memory: &NodeMemory, snapshot: &Snapshot) -> Size {
     let lacks =
-        refused_below_configured_size(proposals) - memory.free_after_shrinks() + memory.being_freed;
+        refused_below_configured_size(grants) - memory.free_after_shrinks() + memory.being_freed;
     if memory.requested > Size::ZERO {
         lacks.max(-memory.spare()) + memory.of_windows
     } else if lacks > Size::ZERO {
@@ -59,29 +59,29 @@ fn shortage(proposals: &[&mut Proposal], memory: &NodeMemory, snapshot: &Snapsho
 
 /// `None` unless the node has refused memory to a guest, or runs managed guests and its buffer is gone.
 pub(crate) fn full_node(
-    proposals: &[&mut Proposal],
+    grants: &[&mut Grant],
     memory: &NodeMemory,
     snapshot: &Snapshot,
     limits: &HostLimits,
 ) -> Option<FullNode> {
     running(snapshot).next()?;
-    let refused = refused_below_configured_size(proposals);
+    let refused = refused_below_configured_size(grants);
     // The memory that would end the problem.
     let mut wanted = Size::ZERO;
     if refused > Size::ZERO || memory.is_buffer_gone() {
         wanted = refused + (memory.buffer - memory.free_after_shrinks()).max(Size::ZERO);
     }
     for demand in [Demand::Growth, Demand::Extra] {
-        let extras = (proposals.iter()).filter_map(|p| Some((p.priority, p.refused?)));
+        let extras = (grants.iter()).filter_map(|g| Some((g.standing().priority, g.refused?)));
         let extras = extras.filter(|(_, request)| request.demand == demand);
         let extras = extras.map(|(priority, request)| (priority, request.extra));
         if let Some((priority, extra)) = extras.reduce(|a, b| (a.0.min(b.0), a.1 + b.1)) {
-            let (left, _) = capacity_for(demand, priority, proposals, memory);
+            let (left, _) = capacity_for(demand, priority, grants, memory);
             wanted =
                 wanted.max(extra + Capacity::new(Resource::Memory, memory.total).hysteresis - left);
         }
     }
-    let lacks = shortage(proposals, memory, snapshot);
+    let lacks = shortage(grants, memory, snapshot);
     (wanted > Size::ZERO).then(|| FullNode {
         lacks: if lacks > Size::ZERO { lacks } else { wanted }.to_mib(),
         migration: migration(wanted.max(lacks), snapshot, limits),

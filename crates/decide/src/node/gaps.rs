@@ -8,32 +8,40 @@ use std::collections::BTreeMap;
 
 use vm_autoscale_model::{ContainerLimits, Mib, Reason, Size, Snapshot, VmId, VmView};
 
+use super::grant::Grant;
 use super::memory::NodeMemory;
 use crate::guest::live::check_growth;
-use crate::guest::proposal::Proposal;
 
 /// See [`vm_autoscale_model::Reclaimed::gaps`]. If the `node` is unknown, no gap opens and none closes for its sake.
 pub(crate) fn gaps(
-    proposals: &[&mut Proposal],
+    grants: &[&mut Grant],
     mut node: Option<&mut NodeMemory>,
     snapshot: &Snapshot,
 ) -> BTreeMap<VmId, Mib> {
-    let refused = proposals.iter().filter_map(|p| Some(p.refused?.extra));
-    let owed = proposals.iter().map(|p| p.reclaimed + p.deflatable);
+    let refused = grants.iter().filter_map(|g| Some(g.refused?.extra));
+    let owed = grants
+        .iter()
+        .map(|g| g.measured().reclaimed + g.measured().deflatable);
     let owed: Size = owed.chain(refused).sum();
     let mut spare = node
         .as_ref()
         .map_or(Size::ZERO, |node| node.for_extra(owed));
 
-    let mut containers = Vec::from_iter(proposals.iter().filter_map(|proposal| {
-        let vm = snapshot.vms.get(&proposal.verdict.vm)?;
+    let mut containers = Vec::from_iter(grants.iter().filter_map(|grant| {
+        let vm = snapshot.vms.get(&grant.standing().vm)?;
         let hard = vm.container.as_ref()?.hard_limit?;
-        let maximum = maximum(proposal, vm, snapshot, hard)?;
+        let maximum = maximum(grant, vm, snapshot, hard)?;
         let size = vm.memory.ceiling.get()?;
-        let next = proposal.target.as_ref().map_or(size, |(_, to)| to.to_mib());
+        let next = grant.step.as_ref().map_or(size, |step| step.to.to_mib());
         let wanted = Size::from(ContainerLimits::with_gap(next, Some(maximum))) - next.into();
         let open = (Size::from(hard) - size.into()).min(wanted);
-        Some((proposal.priority, vm.id, maximum, open, wanted - open))
+        Some((
+            grant.standing().priority,
+            vm.id,
+            maximum,
+            open,
+            wanted - open,
+        ))
     }));
     // The lowest priority loses its gap first, and the highest gets one first.
     containers.sort_by_key(|&(priority, ..)| Reverse(priority));
@@ -58,18 +66,20 @@ pub(crate) fn gaps(
 }
 
 /// The size up to which the agent would grow `vm` now, if it may grow. While that is unknown, the `hard` limit stays as it is.
-fn maximum(proposal: &Proposal, vm: &VmView, snapshot: &Snapshot, hard: Mib) -> Option<Mib> {
-    if proposal.has_opted_out {
+fn maximum(grant: &Grant, vm: &VmView, snapshot: &Snapshot, hard: Mib) -> Option<Mib> {
+    if grant.standing().has_opted_out {
         return None;
     }
     // The maximum can follow a configured size that an admin is lowering.
     let mut edits = snapshot.cluster.by_hand.iter();
     let is_lowered = vm.memory.configured < vm.configured_options.memory
         && edits.any(|edit| edit.vm == vm.id && !edit.settled);
-    match (check_growth(vm, snapshot), &proposal.verdict.reason) {
+    match (check_growth(vm, snapshot), &grant.reason) {
         (Err(Reason::Unmeasured { .. }), _) | (Ok(()), Reason::Unmeasured { .. }) => Some(hard),
         (Ok(()), _) if is_lowered => Some(hard),
-        (Ok(()), _) if proposal.is_automatic => Some(Size::from(proposal.verdict.max?).to_mib()),
+        (Ok(()), _) if grant.standing().is_automatic => {
+            Some(Size::from(grant.allowed().max?).to_mib())
+        }
         _ => None,
     }
 }

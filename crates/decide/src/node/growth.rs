@@ -15,9 +15,9 @@ use std::collections::BTreeMap;
 
 use vm_autoscale_model::{Mib, Reason, Size, Snapshot, VmId};
 
+use super::grant::Grant;
 use super::memory::NodeMemory;
 use super::overcommit::gives;
-use crate::guest::proposal::Proposal;
 use crate::tuning::{GROWTH_UNUSED, WORTHWHILE};
 
 /// The terms of the node's account for this rule. All are zero if the admin has set a ratio.
@@ -39,9 +39,9 @@ pub(crate) struct Growth {
 
 impl Growth {
     /// The memory that guests of this `priority` can get at once or by reclaiming.
-    pub(super) fn left(self, priority: u32, proposals: &[&mut Proposal]) -> Size {
-        let lenders = proposals.iter().filter(|p| p.priority <= priority);
-        (self.unclaimed + lenders.map(|p| p.lendable).sum()).min(self.allowed)
+    pub(super) fn left(self, priority: u32, grants: &[&mut Grant]) -> Size {
+        let lenders = grants.iter().filter(|g| g.standing().priority <= priority);
+        (self.unclaimed + lenders.map(|g| g.offer().lendable).sum()).min(self.allowed)
     }
 
     /// Adds a scale-up by `amount`. Returns the part of it for which nothing is reclaimed yet.
@@ -56,55 +56,61 @@ impl Growth {
 
 /// Takes back the growth that guests do not use: at once if the node `is_short` of memory for a scale-up, and after [`GROWTH_UNUSED`] if
 /// a guest lacks its configured size. Otherwise it stays for the next job, until the policy takes it.
-pub(super) fn return_unused(proposals: &mut [&mut Proposal], memory: &NodeMemory, is_short: bool) {
-    let is_reduced = |p: &Proposal| p.reclaimed > Size::ZERO && p.resting_size.is_some();
-    let is_missed = proposals.iter().any(|p| is_reduced(p))
-        || memory.available < memory.to_fill_auto_ballooned();
-    for proposal in proposals
+pub(super) fn return_unused(grants: &mut [&mut Grant], memory: &NodeMemory, is_short: bool) {
+    let is_reduced =
+        |g: &Grant| g.measured().reclaimed > Size::ZERO && g.offer().resting_size.is_some();
+    let is_missed =
+        grants.iter().any(|g| is_reduced(g)) || memory.available < memory.to_fill_auto_ballooned();
+    for grant in grants
         .iter_mut()
-        .filter(|p| p.allocation_delta() <= Size::ZERO)
+        .filter(|g| g.allocation_delta() <= Size::ZERO)
     {
-        let is_due = is_short || is_missed && proposal.growth_unused_for >= GROWTH_UNUSED;
-        let Some((method, to)) = proposal.without_unused_growth.clone() else {
+        let is_due = is_short || is_missed && grant.offer().growth_unused_for >= GROWTH_UNUSED;
+        let Some(step) = grant.offer().without_unused_growth.clone() else {
             continue;
         };
         // A guest at the top of its job has a little more than its headroom, and would grow again.
-        let amount = method.allocation - to;
-        let is_worth = amount >= WORTHWHILE.into() || amount >= proposal.growth;
-        if is_due && is_worth && !proposal.rises && amount > -proposal.allocation_delta() {
-            proposal.set_target(method, to, Reason::UnusedGrowth);
+        let amount = -step.delta();
+        let is_worth = amount >= WORTHWHILE.into() || amount >= grant.measured().growth;
+        if is_due && is_worth && !grant.measured().rises && amount > -grant.allocation_delta() {
+            grant.plan(step, Reason::UnusedGrowth);
         }
     }
 }
 
 /// See [`vm_autoscale_model::MemoryAccount::short_ranges`]. The amount holds if no other guest grows, and all fill their page caches.
 pub(crate) fn short_ranges(
-    proposals: &[&mut Proposal],
+    grants: &[&mut Grant],
     memory: &NodeMemory,
     snapshot: &Snapshot,
 ) -> BTreeMap<VmId, Mib> {
-    let lends = |p: &Proposal| {
-        let vm = snapshot.vms.get(&p.verdict.vm)?;
-        (p.has_range && !vm.memory.balloon.is_filled_at_boot).then_some(gives((vm, p.least_size?)))
+    let lends = |g: &Grant| {
+        let vm = snapshot.vms.get(&g.standing().vm)?;
+        (g.standing().has_range && !vm.memory.balloon.is_filled_at_boot)
+            .then_some(gives((vm, g.offer().least_size?)))
     };
     let mut by_priority = BTreeMap::<u32, Size>::new();
-    for proposal in proposals {
-        *by_priority.entry(proposal.priority).or_default() += lends(proposal).unwrap_or_default();
+    for grant in grants {
+        *by_priority.entry(grant.standing().priority).or_default() +=
+            lends(grant).unwrap_or_default();
     }
-    let short_range = |p: &Proposal| {
-        let vm = snapshot.vms.get(&p.verdict.vm)?;
+    let short_range = |g: &Grant| {
+        let vm = snapshot.vms.get(&g.standing().vm)?;
         let configured = Size::from(vm.configured_options.most_memory());
-        let has = (Size::from(p.verdict.allocation.get()?) - configured).max(Size::ZERO);
+        let has = (Size::from(g.measured().allocation.get()?) - configured).max(Size::ZERO);
         let mut most = has + memory.for_extra(Size::ZERO).max(Size::ZERO);
-        if p.may_borrow {
-            let lent: Size = by_priority.range(..=p.priority).map(|(_, it)| *it).sum();
-            let idle = lent - lends(p).unwrap_or_default();
+        if g.allowed().scale_up.may_borrow {
+            let lent: Size = by_priority
+                .range(..=g.standing().priority)
+                .map(|(_, it)| *it)
+                .sum();
+            let idle = lent - lends(g).unwrap_or_default();
             let kept = memory.usual_buffer.max(memory.for_auto_ballooned());
             let free = memory.capacity - memory.configured - kept;
             most = most.max((free + idle).min(memory.growth.bound));
         }
         let steps = Mib(most.to_mib().0 / WORTHWHILE.0 * WORTHWHILE.0);
-        (configured + most < p.verdict.max?.into()).then_some((vm.id, steps))
+        (configured + most < g.allowed().max?.into()).then_some((vm.id, steps))
     };
-    proposals.iter().filter_map(|p| short_range(p)).collect()
+    grants.iter().filter_map(|g| short_range(g)).collect()
 }

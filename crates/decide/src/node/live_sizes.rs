@@ -12,19 +12,20 @@ use vm_autoscale_model::{
     Resource, SetBy, Size, Snapshot, VirtioMem, VirtioMemStep, VmView,
 };
 
+use super::grant::Grant;
 use super::memory::NodeMemory;
 use crate::gates;
 use crate::guest::absence::is_killed_first;
+use crate::guest::allowance::Step;
 use crate::guest::live::{check_growth, known_configured_size, memory_method, needs_more};
 use crate::guest::methods::{UsableMethod, usable_method};
-use crate::guest::proposal::Proposal;
 use crate::learned::virtio_mem::Circumstances;
 use crate::learned::{Learned, ResourceLearned, has_ceiling, size_at_start, size_for_file};
 use crate::tuning::{AT_REST, REPEATS_TARGET};
 
-/// The part of the plan for the guests with these `proposals` and `changes`. `node` is `None` if its memory is unknown.
+/// The part of the plan for the guests with these `grants` and `changes`. `node` is `None` if its memory is unknown.
 pub(crate) fn live_sizes(
-    (proposals, changes): (&[Proposal], &[Change]),
+    (grants, changes): (&[Grant], &[Change]),
     node: Option<&NodeMemory>,
     snapshot: &Snapshot,
     learned: &mut Learned,
@@ -33,13 +34,13 @@ pub(crate) fn live_sizes(
     let mut all = Reclaimed::default();
     let is_node_running_out = node.is_some_and(|node| node.pressure().is_running_out);
     let has_method =
-        |p: &&Proposal| p.verdict.resource == Resource::Memory && p.verdict.method.is_some();
-    for proposal in proposals.iter().filter(has_method) {
-        let Some(vm) = snapshot.vms.get(&proposal.verdict.vm) else {
+        |g: &&Grant| g.standing().resource == Resource::Memory && g.allowed().method.is_some();
+    for grant in grants.iter().filter(has_method) {
+        let Some(vm) = snapshot.vms.get(&grant.standing().vm) else {
             continue;
         };
         let state = learned.state(vm.id, Resource::Memory);
-        let more = proposal.allocation_delta().max(Size::ZERO);
+        let more = grant.allocation_delta().max(Size::ZERO);
         all.killed_first
             .extend(is_killed_first(vm, &state.balloon, more, now).map(|it| (vm.id, it)));
         all.targets
@@ -61,7 +62,7 @@ pub(crate) fn live_sizes(
             vm,
             method,
             configured,
-            proposal,
+            grant,
             state,
         };
         if guest.method.grows_to(configured) {
@@ -89,7 +90,7 @@ pub(crate) fn live_sizes(
         let update = if vm.memory.auto_ballooning().can_raise() {
             // pvestatd sets a new target every ten seconds.
             let is_live = own.iter().all(|change| change.method.moves_balloon())
-                && proposal.verdict.method.is_some_and(Method::moves_balloon);
+                && grant.allowed().method.is_some_and(Method::moves_balloon);
             let is_moved = (!own.is_empty() || state.balloon.set_by() == SetBy::Agent)
                 && !guest.only_plugs(&own)
                 || guest.awaits_shares();
@@ -119,15 +120,15 @@ pub(crate) fn live_sizes(
             .record_file_update(written);
         all.file_updates.push((vm.id, update));
     }
-    for proposal in proposals.iter().filter(has_method) {
-        let vm = snapshot.vms.get(&proposal.verdict.vm);
+    for grant in grants.iter().filter(has_method) {
+        let vm = snapshot.vms.get(&grant.standing().vm);
         if let Some(vm) = vm.filter(|vm| vm.memory.virtio_mem.is_some()) {
-            let may_grow = proposal.may_plug && check_growth(vm, snapshot).is_ok();
+            let may_grow = grant.standing().may_plug && check_growth(vm, snapshot).is_ok();
             let state = learned.state_mut(vm.id, Resource::Memory);
-            let least = proposal.least_size.map_or(Size::INFINITE, Size::from);
+            let least = grant.offer().least_size.map_or(Size::INFINITE, Size::from);
             let circumstances = Circumstances {
                 may_grow,
-                fits_memory: least <= vm.memory.configured.into() && !proposal.rises,
+                fits_memory: least <= vm.memory.configured.into() && !grant.measured().rises,
                 rested: state.balloon.rested(now),
             };
             let step = state.virtio_mem.next_step(vm, circumstances, now);
@@ -141,13 +142,13 @@ pub(crate) fn live_sizes(
             all.virtio_mem.extend(step.map(|step| (vm.id, step)));
         }
     }
-    let stopped = proposals.iter().filter(|p| p.restores_vcpus);
+    let stopped = grants.iter().filter(|g| g.allowed().vcpus.are_restored);
     all.file_updates
-        .extend(stopped.map(|p| (p.verdict.vm, FileUpdate::RestoreVcpus)));
-    let spare = node.map_or(Size::ZERO, |node| node.spare_without_growth(proposals));
-    let mut at_stop = returns_at_stop(proposals, spare);
+        .extend(stopped.map(|g| (g.standing().vm, FileUpdate::RestoreVcpus)));
+    let spare = node.map_or(Size::ZERO, |node| node.spare_without_growth(grants));
+    let mut at_stop = returns_at_stop(grants, spare);
     at_stop.retain(|change| all.live_size(change).is_some_and(|live| !live.is_lasting));
-    at_stop.extend(proposals.iter().filter_map(shrink_at_stop));
+    at_stop.extend(grants.iter().filter_map(shrink_at_stop));
     Reclaimed { at_stop, ..all }
 }
 
@@ -178,7 +179,7 @@ struct Guest<'a> {
     vm: &'a VmView,
     method: UsableMethod,
     configured: Size,
-    proposal: &'a Proposal,
+    grant: &'a Grant,
     state: &'a ResourceLearned,
 }
 
@@ -190,13 +191,13 @@ impl Guest<'_> {
     /// Whether the agent would give the guest more memory for a rise.
     fn can_grow(&self) -> bool {
         let maximum = self
-            .proposal
-            .verdict
+            .grant
+            .allowed()
             .max
             .map_or(Size::ZERO, Size::from)
             .min(self.method.ceiling);
         self.method.grows_to(self.configured)
-            || self.proposal.is_automatic && self.method.grows_to(maximum)
+            || self.grant.standing().is_automatic && self.method.grows_to(maximum)
     }
 
     /// The size at which a running shrink must stop, because the guest has come to need the rest. On a node that is running out of
@@ -216,7 +217,7 @@ impl Guest<'_> {
             && needs_more(vm, &self.method, target - self.state.rise.lead(), 0.5);
         let stops = (is_agents || self.state.balloon.is_agents(vm))
             && is_outdated
-            && self.proposal.target.is_none();
+            && self.grant.step.is_none();
         stops.then_some(LiveSize {
             vm: vm.id,
             method: self.method.method,
@@ -239,7 +240,7 @@ impl Guest<'_> {
 
     /// Whether only auto-ballooning keeps the agent from testing or using virtio-mem.
     fn awaits_shares(&self) -> bool {
-        self.proposal.may_plug && self.vm.memory.auto_ballooning().can_lower()
+        self.grant.standing().may_plug && self.vm.memory.auto_ballooning().can_lower()
     }
 
     /// The update that takes the balloon away from pvestatd.
@@ -258,7 +259,7 @@ impl Guest<'_> {
         let (vm, memory) = (self.vm, &self.vm.memory);
         let has_both = memory.plugged_growth() > Mib::ZERO && !memory.is_balloon_empty();
         let is_at_rest = vm.running_changes.is_empty() && self.state.balloon.rested(now) >= AT_REST;
-        (has_both && is_at_rest && self.proposal.target.is_none()).then(|| LiveSize {
+        (has_both && is_at_rest && self.grant.step.is_none()).then(|| LiveSize {
             vm: vm.id,
             method: self.method.method,
             size: self.method.position.to_mib(),
@@ -273,10 +274,10 @@ impl Guest<'_> {
         let (vm, balloon) = (self.vm, &self.state.balloon);
         balloon.outgrown_target(vm)?;
         // A reboot also empties the balloon. The guest then sends no statistics, and the old target still counts.
-        self.proposal.verdict.wanted?;
+        self.grant.allowed().wanted?;
         let (size, target) = balloon.size_and_target(vm, now)?;
         let is_at_rest = size == target && balloon.rested(now) >= AT_REST * 2;
-        (self.proposal.has_opted_out && is_at_rest).then(|| LiveSize {
+        (self.grant.standing().has_opted_out && is_at_rest).then(|| LiveSize {
             vm: vm.id,
             method: self.method.method,
             size: self.method.position.to_mib(),
@@ -288,10 +289,7 @@ impl Guest<'_> {
     /// The update that writes the guest's lasting size to its file, if the file has another one.
     fn file_update(&self) -> Option<FileUpdate> {
         let Self {
-            vm,
-            method,
-            proposal,
-            ..
+            vm, method, grant, ..
         } = self;
         let memory = &vm.memory;
         let options = &vm.configured_options;
@@ -303,7 +301,7 @@ impl Guest<'_> {
         let has_own_ceiling = vm.kind() == GuestKind::Lxc || memory.configured == options.memory;
         let is_unknown = self.state.balloon.set_by() == SetBy::Unknown
             && has_own_ceiling
-            && proposal.is_automatic;
+            && grant.standing().is_automatic;
         let is_lasting = self.state.balloon.is_lasting();
         let may_rise = is_within || is_lasting || is_unknown;
         if vm.kind() == GuestKind::Lxc {
@@ -312,8 +310,9 @@ impl Guest<'_> {
             return (in_file < size && may_rise && !is_pending).then_some(present);
         }
         // A guest has all its memory until its balloon driver runs, which also sends the statistics.
-        proposal.verdict.wanted?;
-        let rests_at_configured = proposal
+        grant.allowed().wanted?;
+        let rests_at_configured = grant
+            .offer()
             .resting_size
             .is_some_and(|size| size + method.grain() > self.configured);
         let is_pending =
@@ -333,7 +332,7 @@ impl Guest<'_> {
         }
         if is_within && rests_at_configured && has_own_ceiling {
             let is_restored = memory.balloon.configured == options.balloon;
-            if proposal.is_automatic && !has_pending {
+            if grant.standing().is_automatic && !has_pending {
                 return (!is_restored).then_some(FileUpdate::RestoreBalloon);
             }
             if is_restored || in_file <= size {
@@ -353,30 +352,27 @@ impl Guest<'_> {
 }
 
 /// The change that takes back the unused growth of a guest before the agent stops.
-fn shrink_at_stop(proposal: &Proposal) -> Option<Change> {
-    let (method, to) = proposal.without_unused_growth.as_ref()?;
-    (proposal.allocation_delta() <= Size::ZERO).then(|| Change {
-        reason: Reason::UnusedGrowth,
-        ..proposal.change_to(method, *to)
-    })
+fn shrink_at_stop(grant: &Grant) -> Option<Change> {
+    let step = grant.offer().without_unused_growth.as_ref()?;
+    (grant.allocation_delta() <= Size::ZERO).then(|| grant.change(step, Reason::UnusedGrowth))
 }
 
 /// Divides all `spare` memory among the guests below their configured size. A free buffer is useless once the agent has
 /// stopped. Growth counts as spare, because the node's OOM killer ends a grown guest first.
-fn returns_at_stop(proposals: &[Proposal], spare: Size) -> Vec<Change> {
-    let reduced = proposals
-        .iter()
-        .filter(|p| p.verdict.resource == Resource::Memory && p.allocation_delta() <= Size::ZERO);
-    let reduced = reduced.filter_map(|p| {
-        let adjustment = p.adjustment.as_ref()?;
+fn returns_at_stop(grants: &[Grant], spare: Size) -> Vec<Change> {
+    let reduced = grants.iter().filter(|g| {
+        g.standing().resource == Resource::Memory && g.allocation_delta() <= Size::ZERO
+    });
+    let reduced = reduced.filter_map(|g| {
+        let adjustment = g.adjustment()?;
         Some((
-            p,
+            g,
             &adjustment.method,
             adjustment.grows_to? - adjustment.method.allocation,
         ))
     });
     let lacking: Size = reduced.clone().map(|(.., lacks)| lacks).sum();
-    let change = |(proposal, method, lacks): (&Proposal, &UsableMethod, Size)| {
+    let change = |(grant, method, lacks): (&Grant, &UsableMethod, Size)| {
         let to = if spare < lacking {
             method
                 .valid_sizes
@@ -385,10 +381,10 @@ fn returns_at_stop(proposals: &[Proposal], spare: Size) -> Vec<Change> {
             method.allocation + lacks
         };
         let original = method.amount(method.allocation + lacks);
-        method.grows_to(to).then(|| Change {
-            reason: Reason::GetsBack { original },
-            ..proposal.change_to(method, to)
-        })
+        let step = Step::new(method.clone(), to);
+        method
+            .grows_to(to)
+            .then(|| grant.change(&step, Reason::GetsBack { original }))
     };
     reduced.filter_map(change).collect()
 }

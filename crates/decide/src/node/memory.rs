@@ -21,9 +21,9 @@ use vm_autoscale_model::{
     Missing, Moment, NextStart, Reading, ReclaimCause, Resource, Size, Snapshot, VmId, VmView,
 };
 
+use super::grant::Grant;
 use super::growth::Growth;
 use crate::guest::NodePressure;
-use crate::guest::proposal::Proposal;
 use crate::learned::{BalloonState, Learned};
 use crate::readings::{
     is_starting, pending_growth, pending_release, remaining_changes, running, unselected,
@@ -332,10 +332,12 @@ impl NodeMemory {
     }
 
     /// Adds which of the managed VMs give no memory for growth.
-    pub(super) fn note_ranges(&mut self, proposals: &[&mut Proposal]) {
-        let mut without_range = proposals.iter().filter(|p| !p.has_range);
-        self.has_vms_without_range |= without_range.clone().any(|p| p.least_size.is_some());
-        self.protects_auto_ballooned |= without_range.any(|p| p.is_auto_ballooned);
+    pub(super) fn note_ranges(&mut self, grants: &[&mut Grant]) {
+        let mut without_range = grants.iter().filter(|g| !g.standing().has_range);
+        self.has_vms_without_range |= without_range
+            .clone()
+            .any(|g| g.offer().least_size.is_some());
+        self.protects_auto_ballooned |= without_range.any(|g| g.measured().is_auto_ballooned);
     }
 
     /// The memory above the reserve that growth leaves free, so that pvestatd shrinks no VM for it.
@@ -353,9 +355,9 @@ impl NodeMemory {
         self.for_auto_ballooned() + self.missed_by_auto_ballooned
     }
 
-    /// The memory that is free for the guests, and the buffer, if none of these `proposals` had growth.
-    pub(super) fn without_growth(&self, proposals: &[&mut Proposal]) -> (Size, Size) {
-        let growth: Size = proposals.iter().map(|p| p.planned_growth()).sum();
+    /// The memory that is free for the guests, and the buffer, if none of these `grants` had growth.
+    pub(super) fn without_growth(&self, grants: &[&mut Grant]) -> (Size, Size) {
+        let growth: Size = grants.iter().map(|g| g.planned_growth()).sum();
         let buffer = if self.cause == ReclaimCause::Swapping {
             self.buffer
         } else {
@@ -364,12 +366,12 @@ impl NodeMemory {
         (self.free_after_shrinks() - self.covered + growth, buffer)
     }
 
-    /// The memory that the agent could return if none of these `proposals` had growth.
-    pub(super) fn spare_without_growth(&self, proposals: &[Proposal]) -> Size {
+    /// The memory that the agent could return if none of these `grants` had growth.
+    pub(super) fn spare_without_growth(&self, grants: &[Grant]) -> Size {
         if self.sizes_fit() && self.unknown.is_none() {
             Size::INFINITE
         } else {
-            self.spare() + proposals.iter().map(Proposal::planned_growth).sum()
+            self.spare() + grants.iter().map(Grant::planned_growth).sum()
         }
     }
 
@@ -384,12 +386,12 @@ impl NodeMemory {
         short_ranges: BTreeMap<VmId, Mib>,
     ) -> Result<MemoryAccount, Missing> {
         let free = self.uncommitted();
-        let (vms, unoccupied) = (self.sizes, self.available - self.starting);
+        let unoccupied = self.available - self.starting;
         self.unknown.map_or(
             Ok(MemoryAccount {
                 free,
                 unoccupied,
-                vms,
+                vms: self.sizes,
                 shrinking: self.shrinking,
                 just_stopped: self.just_stopped,
                 capacity: self.capacity,
@@ -442,14 +444,9 @@ impl NodeMemory {
         self.growth.unclaimed -= amount;
     }
 
-    /// The memory for [`Demand::Growth`](crate::guest::request::Demand) of this `priority` once balloons have freed it, if `owed` must stay
+    /// The memory for [`Demand::Growth`](super::request::Demand) of this `priority` once balloons have freed it, if `owed` must stay
     /// free for other guests.
-    pub(crate) fn for_growth(
-        &self,
-        priority: u32,
-        proposals: &[&mut Proposal],
-        owed: Size,
-    ) -> Size {
+    pub(crate) fn for_growth(&self, priority: u32, grants: &[&mut Grant], owed: Size) -> Size {
         let buffer = self
             .buffer
             .max(self.usual_buffer)
@@ -459,7 +456,7 @@ impl NodeMemory {
             unclaimed: self.growth.unclaimed + self.being_freed - kept,
             ..self.growth
         };
-        growth.left(priority, proposals)
+        growth.left(priority, grants)
     }
 
     /// The part of that memory which is free now. It includes the buffer, which the balloons then free again.

@@ -23,25 +23,25 @@ use vm_autoscale_model::{Amount, CacheObstacle, Reason, ReclaimCause, Resource, 
 use super::balance::{self, GuestTarget};
 use super::capacity::Capacity;
 use super::claims::{Purpose, Rank, divide, floors};
+use super::grant::{self, Grant};
 use super::memory::NodeMemory;
+use super::request::{Demand, Request};
 use super::{growth, surplus};
 use crate::guest::adjustment::{GrowReason, worthwhile};
-use crate::guest::proposal::{self, Proposal};
-use crate::guest::request::{Demand, Request};
 
-/// Applies the rule to the `proposals` for memory.
-pub(crate) fn apply(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
-    memory.note_ranges(proposals);
+/// Applies the rule to the `grants` for memory.
+pub(crate) fn apply(grants: &mut [&mut Grant], memory: &mut NodeMemory) {
+    memory.note_ranges(grants);
     let available = memory.available;
-    grant(proposals, memory);
+    serve_scale_ups(grants, memory);
     let granted = available - memory.available;
-    surplus::reclaim(proposals, memory, granted);
-    let is_short = proposals.iter().any(|p| p.refused.is_some())
+    surplus::reclaim(grants, memory, granted);
+    let is_short = grants.iter().any(|g| g.refused.is_some())
         || granted > Size::ZERO && memory.for_extra(Size::ZERO) < Size::ZERO;
-    growth::return_unused(proposals, memory, is_short);
+    growth::return_unused(grants, memory, is_short);
 
-    let refused = refused_below_configured_size(proposals);
-    let needs = proposals.iter().filter_map(|p| p.refused);
+    let refused = refused_below_configured_size(grants);
+    let needs = grants.iter().filter_map(|g| g.refused);
     let needs: Size = needs
         .filter(|request| request.demand == Demand::Need)
         .map(|request| request.extra)
@@ -55,29 +55,29 @@ pub(crate) fn apply(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
         ]
     };
     let mut kept_free = for_configured(memory.buffer);
-    let awaited = awaited_growth(proposals, memory);
+    let awaited = awaited_growth(grants, memory);
     let for_growth: Size = awaited.iter().map(|(_, amount)| *amount).sum();
     kept_free.extend(awaited);
     let has_growth = memory.growth.in_use + for_growth > Size::ZERO;
     let mut set_aside = memory.set_aside;
     if has_growth {
-        let (rank, amount) = kept_for_auto_ballooned(proposals, memory);
+        let (rank, amount) = kept_for_auto_ballooned(grants, memory);
         kept_free.push((rank, amount));
         set_aside = (set_aside - amount).max(Size::ZERO);
     }
     kept_free.push((Rank::SetAside, set_aside));
     let within_bound = has_growth.then_some(memory.growth.within_bound);
-    let planned = balance::planned_shrinks(proposals);
+    let planned = balance::planned_shrinks(grants);
     let free = memory.free_after_shrinks() + planned;
-    let (free_without_growth, buffer) = memory.without_growth(proposals);
+    let (free_without_growth, buffer) = memory.without_growth(grants);
     // The next steps of a rise would take back what is returned now.
-    let growth_rises = proposals
+    let growth_rises = grants
         .iter()
-        .any(|p| p.rises && p.planned_growth() > Size::ZERO);
-    let mut guests = balance::targets(proposals);
+        .any(|g| g.measured().rises && g.planned_growth() > Size::ZERO);
+    let mut guests = balance::targets(grants);
     for guest in guests
         .iter_mut()
-        .filter(|guest| growth_rises && guest.proposal.has_range)
+        .filter(|guest| growth_rises && guest.grant.standing().has_range)
     {
         if matches!(guest.adjustment.grow_reason, GrowReason::Return { .. }) {
             guest.adjustment.grows_to = None;
@@ -88,7 +88,7 @@ pub(crate) fn apply(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
     } else if has_growth
         || guests
             .iter()
-            .any(|it| it.proposal.planned_growth() > Size::ZERO)
+            .any(|it| it.grant.planned_growth() > Size::ZERO)
     {
         floors(
             &guests,
@@ -106,7 +106,7 @@ pub(crate) fn apply(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
     // small to be worth a change, so the guest could wait for ever.
     let set_aside = division.share_of(&[(Rank::SetAside, set_aside)]);
     let mut given = balance::hand_out_spare(&mut guests, spare + set_aside, |guest| {
-        guest.proposal.has_opted_out
+        guest.grant.standing().has_opted_out
     });
 
     // While balloons are still freeing memory, a guest waits for all of its part, so that it gets it in one change.
@@ -142,19 +142,19 @@ pub(crate) fn apply(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
         };
         balance::reclaim(&mut guests, lacks + owed, cause);
     }
-    explain_refused_caches(proposals);
-    surplus::grow_caches(proposals, memory);
+    explain_refused_caches(grants);
+    surplus::grow_caches(grants, memory);
 }
 
 /// The refused growth that reclaiming can still serve, with its ranks.
-fn awaited_growth(proposals: &[&mut Proposal], memory: &NodeMemory) -> Vec<(Rank, Size)> {
-    let refused = proposals
+fn awaited_growth(grants: &[&mut Grant], memory: &NodeMemory) -> Vec<(Rank, Size)> {
+    let refused = grants
         .iter()
-        .filter_map(|p| Some((p.priority, p.refused?)));
+        .filter_map(|g| Some((g.standing().priority, g.refused?)));
     let refused = refused.filter(|(_, request)| request.demand == Demand::Growth);
     let mut awaited = Size::ZERO;
     let part = |(priority, request): (u32, Request)| {
-        let left = memory.for_growth(priority, proposals, kept_from_growth(proposals)) - awaited;
+        let left = memory.for_growth(priority, grants, kept_from_growth(grants)) - awaited;
         let amount = request.extra.min(left).max(Size::ZERO);
         awaited += amount;
         (Rank::Priority(Reverse(priority), Purpose::Growth), amount)
@@ -163,12 +163,15 @@ fn awaited_growth(proposals: &[&mut Proposal], memory: &NodeMemory) -> Vec<(Rank
 }
 
 /// The memory that stays free beside growth, so that pvestatd shrinks no VM for it. VMs give no more for this than the growth has taken.
-fn kept_for_auto_ballooned(proposals: &[&mut Proposal], memory: &NodeMemory) -> (Rank, Size) {
-    let reclaimed: Size = proposals.iter().map(|p| p.reclaimed).sum();
+fn kept_for_auto_ballooned(grants: &[&mut Grant], memory: &NodeMemory) -> (Rank, Size) {
+    let reclaimed: Size = grants.iter().map(|g| g.measured().reclaimed).sum();
     let without_growth = memory.free_after_shrinks() - reclaimed + memory.growth.in_use;
     let amount = memory.to_fill_auto_ballooned().min(without_growth) - memory.buffer;
-    let grown = proposals.iter().filter(|p| p.is_growing());
-    let priority = grown.map(|p| p.priority).min().unwrap_or_default();
+    let grown = grants.iter().filter(|g| g.is_growing());
+    let priority = grown
+        .map(|g| g.standing().priority)
+        .min()
+        .unwrap_or_default();
     let rank = Rank::Priority(Reverse(priority), Purpose::AutoBallooned);
     (rank, amount.max(Size::ZERO))
 }
@@ -177,24 +180,26 @@ fn kept_for_auto_ballooned(proposals: &[&mut Proposal], memory: &NodeMemory) -> 
 fn is_far_below(guest: &GuestTarget<'_>) -> bool {
     let adjustment = &guest.adjustment;
     let step = worthwhile(Resource::Memory);
-    let reach = adjustment
+    if guest.grant.step.is_some() {
+        return false;
+    }
+    adjustment
         .grows_to
-        .filter(|_| guest.proposal.target.is_none());
-    reach.is_some_and(|reach| match adjustment.grow_reason {
-        GrowReason::Cache(_) => guest.lacks() >= step.min(reach - guest.current),
-        _ => guest.lacks() > step.max(guest.current - adjustment.need),
-    })
+        .is_some_and(|reach| match adjustment.grow_reason {
+            GrowReason::Cache(_) => guest.lacks() >= step.min(reach - guest.current),
+            _ => guest.lacks() > step.max(guest.current - adjustment.need),
+        })
 }
 
 /// The memory that the node has refused to guests below their configured size.
-pub(crate) fn refused_below_configured_size(proposals: &[&mut Proposal]) -> Size {
-    let refused = proposals.iter().filter_map(|p| p.refused);
+pub(crate) fn refused_below_configured_size(grants: &[&mut Grant]) -> Size {
+    let refused = grants.iter().filter_map(|g| g.refused);
     let owed = refused.filter(|request| !request.demand.is_above_configured());
     owed.map(|request| request.extra).sum()
 }
 
-fn grant(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
-    let priorities = proposal::growing_priorities(proposals);
+fn serve_scale_ups(grants: &mut [&mut Grant], memory: &mut NodeMemory) {
+    let priorities = grant::growing_priorities(grants);
     for demand in [
         Demand::Need,
         Demand::Headroom,
@@ -204,20 +209,20 @@ fn grant(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
     ] {
         let mut capacity = Capacity::new(Resource::Memory, memory.total);
         for &priority in &priorities {
-            let left = capacity_for(demand, priority, proposals, memory);
-            proposal::serve(proposals, demand, priority, |requests| {
+            let left = capacity_for(demand, priority, grants, memory);
+            grant::serve(grants, demand, priority, |requests| {
                 let counts_committed = demand == Demand::Announced || demand.is_above_configured();
-                if let Some(why) = memory.unknown.clone().filter(|_| counts_committed) {
+                if counts_committed && let Some(why) = memory.unknown.clone() {
                     return vec![Err(Reason::Unmeasured { why }); requests.len()];
                 }
                 (capacity.left, capacity.committed) = left;
-                let grants = capacity.share(requests);
-                let granted = grants.iter().flatten().copied().sum();
+                let portions = capacity.share(requests);
+                let granted = portions.iter().flatten().copied().sum();
                 memory.hand_out(granted);
                 if demand == Demand::Growth {
                     memory.add_growth(granted);
                 }
-                grants
+                portions
             });
         }
     }
@@ -227,7 +232,7 @@ fn grant(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
 pub(crate) fn capacity_for(
     demand: Demand,
     priority: u32,
-    proposals: &[&mut Proposal],
+    grants: &[&mut Grant],
     memory: &NodeMemory,
 ) -> (Size, Size) {
     match demand {
@@ -235,10 +240,9 @@ pub(crate) fn capacity_for(
         Demand::Headroom => (memory.spare(), memory.available - memory.spare()),
         Demand::Announced => (memory.uncommitted(), memory.untouched),
         Demand::Growth => {
-            let (uncommitted, committed) = capacity_for(Demand::Extra, priority, proposals, memory);
-            let owed = kept_from_growth(proposals);
-            let idle =
-                (memory.for_growth(priority, proposals, owed)).min(memory.for_growth_now(owed));
+            let (uncommitted, committed) = capacity_for(Demand::Extra, priority, grants, memory);
+            let owed = kept_from_growth(grants);
+            let idle = (memory.for_growth(priority, grants, owed)).min(memory.for_growth_now(owed));
             if idle >= memory.available {
                 (memory.available, Size::ZERO)
             } else {
@@ -246,15 +250,13 @@ pub(crate) fn capacity_for(
             }
         }
         Demand::Extra => {
-            let equal_or_higher = proposals.iter().filter(|p| p.priority >= priority);
-            let reclaimed: Size = equal_or_higher.map(|p| p.reclaimed).sum();
-            let lower = proposals
+            let equal_or_higher = grants.iter().filter(|g| g.standing().priority >= priority);
+            let reclaimed: Size = equal_or_higher.map(|g| g.measured().reclaimed).sum();
+            let lower = grants
                 .iter()
-                .filter(|p| p.priority < priority && p.has_range);
-            let idle: Size = lower
-                .filter_map(|p| Some(p.adjustment.as_ref()?.idle()))
-                .sum();
-            let deflatable = deflatable(proposals);
+                .filter(|g| g.standing().priority < priority && g.standing().has_range);
+            let idle: Size = lower.filter_map(|g| Some(g.adjustment()?.idle())).sum();
+            let deflatable = deflatable(grants);
             (
                 memory.for_extra(reclaimed + deflatable - idle),
                 memory.untouched + reclaimed + deflatable,
@@ -264,28 +266,26 @@ pub(crate) fn capacity_for(
 }
 
 /// The available memory that no growth can rest on. A guest fills its configured size before it fills its growth.
-fn kept_from_growth(proposals: &[&mut Proposal]) -> Size {
-    let grown = proposals.iter().filter(|p| p.is_growing());
-    deflatable(proposals) + grown.map(|p| p.untouched).sum()
+fn kept_from_growth(grants: &[&mut Grant]) -> Size {
+    let grown = grants.iter().filter(|g| g.is_growing());
+    deflatable(grants) + grown.map(|g| g.measured().untouched).sum()
 }
 
 /// A VM with `deflate-on-oom` can take its ceiling at any time, so only its own scale-up gets that memory.
-fn deflatable(proposals: &[&mut Proposal]) -> Size {
-    let resting = proposals
-        .iter()
-        .filter(|p| p.allocation_delta() <= Size::ZERO);
-    resting.map(|p| p.deflatable).sum()
+fn deflatable(grants: &[&mut Grant]) -> Size {
+    let resting = grants.iter().filter(|g| g.allocation_delta() <= Size::ZERO);
+    resting.map(|g| g.measured().deflatable).sum()
 }
 
 /// Sets the reason in the verdict of each guest whose cache could grow but got no memory.
-fn explain_refused_caches(proposals: &mut [&mut Proposal]) {
-    for proposal in proposals.iter_mut().filter(|p| p.target.is_none()) {
-        if let Some(adjustment) = &proposal.adjustment
+fn explain_refused_caches(grants: &mut [&mut Grant]) {
+    for grant in grants.iter_mut().filter(|g| g.step.is_none()) {
+        if let Some(adjustment) = grant.adjustment()
             && let GrowReason::Cache(reads) = adjustment.grow_reason
             && adjustment.grows_to.is_some()
         {
-            proposal.verdict.reason = Reason::NoMemoryForCache;
-            proposal.verdict.small_cache = Some(SmallCache {
+            grant.reason = Reason::NoMemoryForCache;
+            grant.small_cache = Some(SmallCache {
                 reads: Amount::Memory(reads),
                 obstacle: CacheObstacle::NoIdleMemory,
             });

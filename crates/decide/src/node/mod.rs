@@ -1,4 +1,4 @@
-//! The second stage of a decision: divides the node's CPU and memory among the proposals of its guests.
+//! The fourth stage of a decision, [`grant`]: divides the node's CPU and memory among the proposals of its guests.
 //!
 //! [`memory`] is the account of the node's memory, and [`memory_rule`] divides it. [`cpu_capacity`] does both for CPU.
 
@@ -9,10 +9,12 @@ pub(crate) mod cpu_capacity;
 mod division;
 pub(crate) mod full_node;
 pub(crate) mod gaps;
+pub(crate) mod grant;
 pub(crate) mod growth;
 pub(crate) mod live_sizes;
 pub(crate) mod memory;
 pub(crate) mod memory_rule;
 pub(crate) mod overcommit;
+pub(crate) mod request;
 mod surplus;
 pub(crate) mod vcpus_for_memory;

@@ -2,8 +2,8 @@
 
 use vm_autoscale_model::{Mib, Overcommit, Protection, Size, Snapshot, VmView};
 
+use super::grant::Grant;
 use super::memory::NodeMemory;
-use crate::guest::proposal::Proposal;
 
 /// The swap space that protects a node, as a fraction of its memory.
 pub const ENOUGH_SWAP: f64 = 0.25;
@@ -25,15 +25,15 @@ pub(super) fn gives((vm, least): (&VmView, Mib)) -> Size {
     Size::from(configured.saturating_sub(least)).min(Size::from(configured) * RECLAIMABLE)
 }
 
-/// The figures of a node with these `proposals` for memory.
+/// The figures of a node with these `grants` for memory.
 pub(super) fn overcommit(
-    proposals: &[&mut Proposal],
+    grants: &[&mut Grant],
     memory: &NodeMemory,
     snapshot: &Snapshot,
 ) -> Overcommit {
-    let vms = proposals
+    let vms = grants
         .iter()
-        .filter_map(|p| Some((snapshot.vms.get(&p.verdict.vm)?, p.least_size?)));
+        .filter_map(|g| Some((snapshot.vms.get(&g.standing().vm)?, g.offer().least_size?)));
     let mut linux = vms.filter(|(vm, _)| !vm.memory.balloon.is_filled_at_boot);
     let refills_huge_pages = snapshot.host.demand.refills_huge_pages;
     let reclaimable = if refills_huge_pages {

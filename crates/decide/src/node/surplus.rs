@@ -3,16 +3,18 @@
 
 use vm_autoscale_model::{Amount, CacheObstacle, Reason, ReclaimCause, Size, SmallCache};
 
+use super::grant::Grant;
 use super::memory::NodeMemory;
 use super::memory_rule::capacity_for;
-use crate::guest::proposal::Proposal;
-use crate::guest::request::Demand;
+use super::request::Demand;
+use crate::guest::allowance::Step;
+use crate::guest::cache_growth::CacheRequest;
 use crate::guest::surplus::Surplus;
 use crate::tuning::CACHE_STEP;
 
 /// Takes as much surplus as the node lacks after it has `granted` this much to scale-ups. Unused leads go before caches.
-pub(super) fn reclaim(proposals: &mut [&mut Proposal], memory: &NodeMemory, granted: Size) {
-    let refused: Size = (proposals.iter().filter_map(|p| p.refused))
+pub(super) fn reclaim(grants: &mut [&mut Grant], memory: &NodeMemory, granted: Size) {
+    let refused: Size = (grants.iter().filter_map(|g| g.refused))
         .map(|request| request.extra)
         .sum();
     // A balloon takes seconds to free memory, so it starts while the next step of a rise is not due yet.
@@ -26,9 +28,9 @@ pub(super) fn reclaim(proposals: &mut [&mut Proposal], memory: &NodeMemory, gran
         memory.cause(Size::ZERO)
     };
 
-    let mut holders = Vec::from_iter(proposals.iter_mut().filter_map(|proposal| {
-        let surplus = proposal.surplus.clone()?;
-        Some((proposal, surplus))
+    let mut holders = Vec::from_iter(grants.iter_mut().filter_map(|grant| {
+        let surplus = grant.offer().surplus.clone()?;
+        Some((grant, surplus))
     }));
     // The largest lead comes first, so that few guests change.
     holders.sort_by(|(_, a), (_, b)| {
@@ -43,66 +45,67 @@ pub(super) fn reclaim(proposals: &mut [&mut Proposal], memory: &NodeMemory, gran
         }
     }
     let mut owed_by_caches = memory.owed_by_caches();
-    for ((proposal, surplus), mut size) in holders.into_iter().zip(sizes) {
-        let amount = lacks.max(owed_by_caches.min(proposal.grown_cache));
+    for ((grant, surplus), mut size) in holders.into_iter().zip(sizes) {
+        let amount = lacks.max(owed_by_caches.min(grant.measured().grown_cache));
         if amount > Size::ZERO {
             let end = surplus.size_without(size, amount);
             lacks -= size - end;
             owed_by_caches -= size - end;
             size = end;
         }
-        take(proposal, surplus, size, cause);
+        take(grant, surplus, size, cause);
     }
 }
 
 /// Gives free memory to the page caches that ask for it, by priority. Nothing is free while any guest waits for memory or must shrink.
-pub(super) fn grow_caches(proposals: &mut [&mut Proposal], memory: &mut NodeMemory) {
-    if proposals.iter().all(|p| p.cache_request.is_none()) {
+pub(super) fn grow_caches(grants: &mut [&mut Grant], memory: &mut NodeMemory) {
+    if grants
+        .iter()
+        .all(|g| !matches!(g.allowed().cache, Some(CacheRequest::Grow { .. })))
+    {
         return;
     }
     let is_contested = memory.unknown.is_some()
-        || proposals.iter().any(|p| {
-            p.refused.is_some() || matches!(p.verdict.reason, Reason::ReclaimedForNode { .. })
-        });
+        || grants
+            .iter()
+            .any(|g| g.refused.is_some() || matches!(g.reason, Reason::ReclaimedForNode { .. }));
     let mut free = if is_contested {
         Size::ZERO
     } else {
         memory
             .for_caches()
-            .min(capacity_for(Demand::Extra, 0, proposals, memory).0)
+            .min(capacity_for(Demand::Extra, 0, grants, memory).0)
     };
 
-    let largest = memory.largest_cache(proposals.iter().map(|p| p.grown_cache).sum());
+    let largest = memory.largest_cache(grants.iter().map(|g| g.measured().grown_cache).sum());
 
-    let mut guests = Vec::from_iter(proposals.iter_mut().filter(|p| p.target.is_none()));
-    guests.sort_by_key(|p| std::cmp::Reverse(p.priority));
+    let mut guests = Vec::from_iter(grants.iter_mut().filter(|g| g.step.is_none()));
+    guests.sort_by_key(|g| std::cmp::Reverse(g.standing().priority));
     // The highest priority that got too little, and what it lacks.
     let mut waiting = None;
-    for proposal in &mut guests {
-        let Some(request) = proposal.cache_request.take() else {
+    for grant in &mut guests {
+        let Some(CacheRequest::Grow { step, reads }) = &grant.allowed().cache else {
             continue;
         };
-        let method = request.method;
-        let reads = Amount::Memory(request.reads);
-        let up_to = |more: Size| {
-            request
-                .to
-                .min(method.valid_sizes.stop_at_most(method.allocation + more))
-        };
-        let allowed = up_to(largest - proposal.grown_cache);
+        let Step { method, to: asked } = step.clone();
+        let reads = Amount::Memory(*reads);
+        let up_to =
+            |more: Size| asked.min(method.valid_sizes.stop_at_most(method.allocation + more));
+        let allowed = up_to(largest - grant.measured().grown_cache);
         let to = allowed.min(up_to(free));
-        let least = request.to.min(method.allocation + CACHE_STEP.into());
-        let is_outranked = waiting.is_some_and(|(priority, _)| priority > proposal.priority);
+        let least = asked.min(method.allocation + CACHE_STEP.into());
+        let is_outranked =
+            waiting.is_some_and(|(priority, _)| priority > grant.standing().priority);
         if !is_outranked && to >= least {
             free -= to - method.allocation;
             memory.hand_out(to - method.allocation);
-            proposal.set_target(method, to, Reason::CacheTooSmall { reads });
+            grant.plan(Step::new(method, to), Reason::CacheTooSmall { reads });
         } else {
             if allowed >= least {
-                waiting.get_or_insert((proposal.priority, allowed - method.allocation));
+                waiting.get_or_insert((grant.standing().priority, allowed - method.allocation));
             }
             let obstacle = CacheObstacle::NoIdleMemory;
-            proposal.verdict.small_cache = Some(SmallCache { reads, obstacle });
+            grant.small_cache = Some(SmallCache { reads, obstacle });
         }
     }
 
@@ -112,23 +115,26 @@ pub(super) fn grow_caches(proposals: &mut [&mut Proposal], memory: &mut NodeMemo
     if is_contested || memory.being_freed > Size::ZERO {
         return;
     }
-    let yields = |p: &Proposal| p.priority < priority && p.grown_cache > Size::ZERO;
-    for proposal in guests.into_iter().rev().filter(|p| yields(p)) {
-        if let Some(surplus) = proposal.surplus.take().filter(|_| lacks > Size::ZERO) {
+    let yields =
+        |g: &Grant| g.standing().priority < priority && g.measured().grown_cache > Size::ZERO;
+    for grant in guests.into_iter().rev().filter(|g| yields(g)) {
+        if lacks > Size::ZERO
+            && let Some(surplus) = grant.offer().surplus.clone()
+        {
             let size = surplus.size_without(surplus.method.allocation, lacks);
             lacks -= surplus.method.allocation - size;
-            take(proposal, surplus, size, ReclaimCause::Growth);
+            take(grant, surplus, size, ReclaimCause::Growth);
         }
     }
 }
 
 /// Plans that the guest gives up its `surplus` down to `size`.
-fn take(proposal: &mut Proposal, surplus: Surplus, size: Size, cause: ReclaimCause) {
+fn take(grant: &mut Grant, surplus: Surplus, size: Size, cause: ReclaimCause) {
     if surplus.method.shrinks_to(size) {
         let reason = Reason::ReclaimedForNode {
             enough: surplus.method.amount(surplus.least),
             cause: Some(cause),
         };
-        proposal.set_target(surplus.method, size, reason);
+        grant.plan(Step::new(surplus.method, size), reason);
     }
 }

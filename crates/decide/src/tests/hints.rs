@@ -1,7 +1,7 @@
 //! Tests of hints.
 
 use super::*;
-use vm_autoscale_model::{Actor, Hint, PolicyKind};
+use vm_autoscale_model::{Actor, BoundCause, BoundSide, Hint, PolicyKind, SizeBound};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -42,6 +42,23 @@ fn a_hint_raises_the_size_of_a_vm_only_until_the_hint_expires() {
         harness.vm(101).cpu.vcpus.get().unwrap() <= 2,
         "the need decides again"
     );
+}
+
+#[test]
+fn a_verdict_lists_the_floor_of_each_hint_and_marks_the_one_that_decides() {
+    let mut harness = hinted(6);
+    harness.snapshot.hints.extend(hinted(4).snapshot.hints);
+    let floor = |cores, overrules| SizeBound {
+        side: BoundSide::Floor,
+        size: Amount::Cpu(Cores::whole(cores)),
+        cause: BoundCause::Hint,
+        overrules,
+    };
+    let plan = harness.tick();
+    let verdict = plan
+        .verdict(101.try_into().unwrap(), Resource::Cpu)
+        .unwrap();
+    assert_eq!(verdict.bounds, [floor(6, true), floor(4, false)]);
 }
 
 #[test]

@@ -55,6 +55,7 @@ fn decision(after: Duration, cpu: Option<f64>, memory: Option<f64>) -> (Snapshot
             leaves_vcpus_offline: false,
             keeps_vcpus: false,
             small_cache: None,
+            bounds: Vec::new(),
             outlook: None,
             peaks: Vec::new(),
             windows: Vec::new(),

@@ -16,6 +16,7 @@ mod reason;
 mod release_warning;
 mod rule;
 mod scaling_range;
+mod size_bound;
 mod small_cache;
 mod text;
 mod vcpus;

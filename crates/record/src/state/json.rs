@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 use super::ResourceState;
 use vm_autoscale_model::present::Tone;
 use vm_autoscale_model::{
-    Amount, ChangeResult, KnownPeak, Method, Moment, Outlook, Reading, Reason, Resource, SmallCache,
+    Amount, ChangeResult, KnownPeak, Method, Moment, Outlook, Reading, Reason, Resource, SizeBound,
+    SmallCache,
 };
 
 /// The fields of a [`ResourceState`] in the state file.
@@ -20,6 +21,8 @@ pub(super) struct ResourceJson {
     min: Option<f64>,
     max: Option<f64>,
     wanted: Option<f64>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    bounds: Vec<SizeBound>,
     target: Option<f64>,
     recommended: Option<f64>,
     why: String,
@@ -59,9 +62,10 @@ impl ResourceJson {
 
 impl From<ResourceState> for ResourceJson {
     fn from(state: ResourceState) -> Self {
-        let tone = match state.reason.lacks_only_margin(state.need.get()) {
-            true => Tone::Calm,
-            false => state.reason.tone(),
+        let tone = if state.reason.lacks_only_margin(state.need.get()) {
+            Tone::Calm
+        } else {
+            state.reason.tone()
         };
         Self {
             unit: state.resource.unit().to_owned(),
@@ -71,6 +75,7 @@ impl From<ResourceState> for ResourceJson {
             min: state.min.map(Amount::value),
             max: state.max.map(Amount::value),
             wanted: state.wanted.map(Amount::value),
+            bounds: state.bounds,
             target: state.target.map(Amount::value),
             recommended: state.recommended.map(Amount::value),
             why: state.why,
@@ -105,6 +110,7 @@ impl From<ResourceJson> for ResourceState {
             min: json.min.map(|value| resource.amount(value)),
             max: json.max.map(|value| resource.amount(value)),
             wanted: json.wanted.map(|value| resource.amount(value)),
+            bounds: json.bounds,
             target: json.target.map(|value| resource.amount(value)),
             recommended: json.recommended.map(|value| resource.amount(value)),
             why: json.why,

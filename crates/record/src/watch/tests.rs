@@ -45,6 +45,7 @@ impl Life {
             leaves_vcpus_offline: false,
             keeps_vcpus: false,
             small_cache: None,
+            bounds: Vec::new(),
             outlook: None,
             peaks: Vec::new(),
             windows: Vec::new(),

@@ -41,4 +41,4 @@ pub(crate) struct Request {
 }
 
 /// The amount that a request gets, or the reason why it gets nothing.
-pub(crate) type Grant = Result<Size, Reason>;
+pub(crate) type Portion = Result<Size, Reason>;
