@@ -28,8 +28,10 @@ use fit::Footprint;
 use placement::Placement;
 
 pub use crate::guest::least_size::least_size;
-pub use crate::tuning::BALLOON_FREES;
 pub use offer::offer_of_managed;
+
+/// The MiB that one balloon is expected to free in a second.
+pub const BALLOON_FREES: f64 = crate::tuning::TUNING.balloon_frees.0;
 
 /// The answers for all nodes of a cluster.
 pub fn failover(facts: &ClusterFacts) -> Failover {

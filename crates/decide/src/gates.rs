@@ -9,9 +9,6 @@ use vm_autoscale_model::{
 
 pub use vm_autoscale_model::memory_margin;
 
-/// The number of consecutive low readings before a shrink.
-pub(super) const LOW_READINGS: u32 = 2;
-
 /// The [`memory_margin`] of `vm` for this need.
 pub(super) fn margin(vm: &VmView, need: Mib) -> Mib {
     memory_margin(need, vm.configured_options.most_memory())

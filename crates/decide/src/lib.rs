@@ -29,4 +29,6 @@ pub use engine::plan;
 pub use gates::{is_tight, least_memory, memory_margin, oldest_reading};
 pub use learned::{LEARNED_MAX, Learned, VmLearned};
 pub use node::overcommit::{ENOUGH_SWAP, safe_overcommit};
-pub use tuning::SMALL_STEP;
+
+/// A single step of the need below this is no rise.
+pub const SMALL_STEP: vm_autoscale_model::Mib = tuning::TUNING.small_step;

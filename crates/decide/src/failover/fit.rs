@@ -6,7 +6,7 @@
 
 use std::cmp::Reverse;
 
-use crate::tuning::BALLOON_FREES;
+use super::BALLOON_FREES;
 use vm_autoscale_model::failover::{Boot, FailoverAnswer, GuestFacts, Takeover};
 use vm_autoscale_model::{Amount, GuestKind, Mib, sufficient_size};
 

@@ -14,7 +14,7 @@ use super::range::Range;
 use super::{Evaluation, live};
 use crate::gates;
 use crate::learned::{BalloonState, Learned};
-use crate::tuning::PAUSE_BEGINS;
+use crate::tuning::TUNING;
 
 impl Evaluation<'_> {
     /// The shrink that leaves `vm` its configured size, or its present need with headroom if that is more.
@@ -60,8 +60,9 @@ impl Evaluation<'_> {
     /// Whether a pause has just begun. Its time can come from the clock of another node.
     pub(super) fn pause_begins(&self) -> bool {
         let pause = self.snapshot.cluster.pause.as_ref();
-        pause
-            .is_some_and(|it| self.now.since(it.since).max(it.since.since(self.now)) < PAUSE_BEGINS)
+        pause.is_some_and(|it| {
+            self.now.since(it.since).max(it.since.since(self.now)) < TUNING.pause_begins
+        })
     }
 }
 

@@ -14,7 +14,7 @@ use super::range::Range;
 use super::{Evaluation, live};
 use crate::learned::{Learned, ManualEditHold};
 use crate::readings::{is_starting, pending_growth, pending_release};
-use crate::tuning::{ABOVE_MARGIN, BETWEEN_STEPS, KEPT_FROM_GROWTH, LEAST_CALM, WORTHWHILE};
+use crate::tuning::TUNING;
 
 /// The sizes between which the agent may move a guest to balance the node.
 #[derive(Clone)]
@@ -100,7 +100,7 @@ impl Evaluation<'_> {
         let keeps_only_need =
             self.node.is_below_reserve && floor > Size::ZERO && enough < Size::INFINITE;
         let in_use = stop(if keeps_only_need {
-            enough.min(floor + Size::from(ABOVE_MARGIN) * 0.5)
+            enough.min(floor + Size::from(TUNING.above_margin) * 0.5)
         } else {
             enough
         });
@@ -137,9 +137,9 @@ impl Evaluation<'_> {
         let resting = self.resting_size(vm, method, range.top);
         // Memory that was taken for growth goes back soon. Only an overcommitted node is likely to need it again.
         let calm = if self.node.sizes_fit && state.balloon.was_reclaimed_for_growth() {
-            BETWEEN_STEPS
+            TUNING.between_steps
         } else {
-            settings.cooldown.down.max(LEAST_CALM)
+            settings.cooldown.down.max(TUNING.least_calm)
         };
         let waits = learned.was_reduced(resource, calm, self.now);
         let is_displaced = self.node.displaces_auto_ballooned
@@ -256,7 +256,7 @@ impl Evaluation<'_> {
         }
         let pvestatd_size =
             self.node.pvestatd_share? + vm.configured_options.auto_ballooning().minimum()?.into();
-        Some(pvestatd_size.max((least + ABOVE_MARGIN).into()))
+        Some(pvestatd_size.max((least + TUNING.above_margin).into()))
     }
 
     /// Whether `resource` is memory, and the node has hardly any left.
@@ -285,7 +285,7 @@ impl Evaluation<'_> {
         let cooldown = if is_urgent {
             Duration::ZERO
         } else if state.last_shrink == state.last_change || state.keep_cache_until.is_some() {
-            usual.min(BETWEEN_STEPS)
+            usual.min(TUNING.between_steps)
         } else {
             usual
         };
@@ -362,7 +362,7 @@ impl Adjustment {
         if !self.can_shrink || self.is_filled_at_boot {
             return Size::ZERO;
         }
-        let keeps = (self.configured * KEPT_FROM_GROWTH)
+        let keeps = (self.configured * TUNING.kept_from_growth)
             .max(self.keeps)
             .max(self.least);
         (occupied.min(self.current) - keeps).max(Size::ZERO)
@@ -400,6 +400,6 @@ pub(super) fn is_held_below(
 pub(crate) fn worthwhile(resource: Resource) -> Size {
     match resource {
         Resource::Cpu => Cores::whole(1).into(),
-        Resource::Memory => WORTHWHILE.into(),
+        Resource::Memory => TUNING.worthwhile.into(),
     }
 }

@@ -19,9 +19,10 @@ use super::range::Range;
 use super::surplus::Surplus;
 use super::unplugging::Vcpus;
 use super::{Evaluation, live, measure, watchdog};
-use crate::gates::{self, LOW_READINGS};
+use crate::gates::{self};
 use crate::learned::{Learned, ResourceLearned};
 use crate::readings::is_starting;
+use crate::tuning::TUNING;
 
 /// A move of one method to a new allocation.
 #[derive(Clone)]
@@ -401,7 +402,7 @@ impl Evaluation<'_> {
         // If the node's buffer is used up, one reading is enough for a VM that is starting, or whose size the agent has already set.
         let is_one_enough =
             self.is_buffer_gone(resource) && (state.balloon.is_agents(vm) || is_starting(vm));
-        if calm.readings < LOW_READINGS && !is_one_enough {
+        if calm.readings < TUNING.low_readings && !is_one_enough {
             adjustment.shrinks_to = None;
         }
     }

@@ -20,7 +20,7 @@ use super::page_cache::{many_misses, size_for_cache};
 use super::range::Range;
 use super::surplus::Unused;
 use crate::learned::{CacheReads, Learned, ResourceLearned};
-use crate::tuning::{CACHE_STEP, GROWN_CACHE_KEPT};
+use crate::tuning::TUNING;
 use crate::usage::Usage;
 
 /// What a guest asks for whose page cache is too small at its configured size.
@@ -67,10 +67,10 @@ impl Evaluation<'_> {
         growth.until = if !self.vm_settings().memory.grow_for_cache {
             now
         } else if state.cache_reads.and_then(CacheReads::lasting).is_some() {
-            now + GROWN_CACHE_KEPT
+            now + TUNING.grown_cache_kept
         } else {
             // A later end comes from a wrong clock.
-            growth.until.min(now + GROWN_CACHE_KEPT)
+            growth.until.min(now + TUNING.grown_cache_kept)
         };
         state.cache_growth = Some(growth);
     }
@@ -184,7 +184,7 @@ impl Evaluation<'_> {
         };
         let has = method.allocation;
         let wanted = method.valid_sizes.stop_at_most(has + read.min(has));
-        if wanted < range.top.min(has + CACHE_STEP.into()) {
+        if wanted < range.top.min(has + TUNING.cache_step.into()) {
             return Ok(None);
         }
         let size =

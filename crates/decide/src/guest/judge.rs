@@ -11,13 +11,13 @@ use vm_autoscale_model::{
 use super::failover_fit::{self, LargestFit};
 use super::measure::{self, WITHOUT_CPU_METHOD};
 use super::methods::UsableMethod;
-use super::need::{Need, STARTS};
+use super::need::Need;
 use super::opted_out::{configured_position, is_below};
 use super::range::Range;
 use super::{Evaluation, live, watchdog};
-use crate::gates::{self, LOW_READINGS};
+use crate::gates::{self};
 use crate::learned::{Learned, ManualEditHold, ReachedCap};
-use crate::tuning::{BETWEEN_STEPS, CACHE_REFILL};
+use crate::tuning::TUNING;
 
 impl Evaluation<'_> {
     /// Whether the agent has left `resource` below its configured size, and the guest needs more or cannot be measured.
@@ -105,20 +105,25 @@ impl Evaluation<'_> {
         }
         let low = state.low;
         let rises = resource == Resource::Memory && self.rises(vm, learned);
-        if rises || low.after(Some(need.read)).readings < LOW_READINGS {
+        if rises || low.after(Some(need.read)).readings < TUNING.low_readings {
             return Err(Reason::FirstLowReading);
         }
         let cooldown = self.vm_settings().cooldown.down;
         // The guest has done without a surplus until recently, so it is not watched first.
         let to = match need.wanted.reason {
             Reason::UnusedAfterRise => {
-                let cooldown = cooldown.min(BETWEEN_STEPS);
+                let cooldown = cooldown.min(TUNING.between_steps);
                 self.shrink(vm, &method.in_one_step(), to, cooldown, None, learned)?
             }
             // After each step, a database that still uses the cache has the time to show that.
-            Reason::UnusedCache { .. } => {
-                self.shrink(vm, method, to, cooldown.min(CACHE_REFILL), None, learned)?
-            }
+            Reason::UnusedCache { .. } => self.shrink(
+                vm,
+                method,
+                to,
+                cooldown.min(TUNING.cache_refill),
+                None,
+                learned,
+            )?,
             _ => {
                 let watch_end = self.watch_end(vm, resource, learned);
                 self.shrink(vm, method, to, cooldown, watch_end, learned)?
@@ -422,7 +427,7 @@ impl Evaluation<'_> {
     }
 
     /// The end of the time in which the VM is only observed and does not shrink; `None` if it has ended. The time
-    /// `watch_first` applies to a newly managed VM, and again after each start, then for at most [`STARTS`].
+    /// `watch_first` applies to a newly managed VM, and again after each start, then for at most [`start_lasts`](crate::tuning::Tuning::start_lasts).
     pub(super) fn watch_end(
         &self,
         vm: &VmView,
@@ -431,7 +436,7 @@ impl Evaluation<'_> {
     ) -> Option<Moment> {
         let first = self.vm_settings().watch_first;
         let after_start = (vm.uptime.get())
-            .map(|uptime| self.now - uptime + first.min(STARTS))
+            .map(|uptime| self.now - uptime + first.min(TUNING.start_lasts))
             .filter(|end| *end > self.now);
         let state = learned.state(vm.id, resource);
         state.watch_end(first, self.now).max(after_start)

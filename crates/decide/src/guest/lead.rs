@@ -17,7 +17,7 @@ use super::methods::UsableMethod;
 use super::surplus::Unused;
 use crate::gates::margin;
 use crate::learned::{ResourceLearned, boots};
-use crate::tuning::{LEAD, LEAD_STEP, RECURS_WITHIN};
+use crate::tuning::TUNING;
 use crate::usage::Usage;
 
 /// The size with which `vm` stays ahead of its need; zero if the target of its balloon is enough.
@@ -33,7 +33,7 @@ pub(super) fn size_with_lead(
     if !closes_in || needed <= method.target() || method.method != memory_method(vm) {
         return Size::ZERO;
     }
-    let step = state.rise.within(LEAD_STEP);
+    let step = state.rise.within(TUNING.lead_step);
     let size = needed + step.max(margin(vm, usage.least).into());
     let configured = method.configured_size(vm);
     // The programs of a boot load fast, and then stop.
@@ -61,7 +61,7 @@ impl Evaluation<'_> {
         // A time in the future comes from a clock that was set back.
         lead.asked = lead.asked.min(self.now);
         let without = self.size_without_surplus(vm, method, lead.from, lead.peak);
-        if self.now.since(lead.asked) >= RECURS_WITHIN && !method.shrinks_to(without) {
+        if self.now.since(lead.asked) >= TUNING.lead_recurs_within && !method.shrinks_to(without) {
             return;
         }
         let ahead = state.rise.lead();
@@ -85,7 +85,7 @@ impl Evaluation<'_> {
             due: lead.ends(),
             cause: BoundCause::UnusedLead,
             reason: Reason::UnusedAfterRise,
-            is_offered: self.now.since(lead.asked) >= LEAD && wanted.is_unasked(method),
+            is_offered: self.now.since(lead.asked) >= TUNING.lead && wanted.is_unasked(method),
         })
     }
 }

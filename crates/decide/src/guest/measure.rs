@@ -13,14 +13,14 @@ use super::methods::UsableMethod;
 use crate::gates;
 use crate::learned::ResourceLearned;
 use crate::policy::Sample;
-use crate::tuning::{CACHE_REFILL, RESERVED_LEAST};
+use crate::tuning::TUNING;
 use crate::usage::Usage;
 
 /// Whether a shrink that is running, or was `undone` at this time, explains the memory pressure of a container.
 fn has_pressure_from_shrink(vm: &VmView, undone: Option<Moment>, now: Moment) -> bool {
     let mut changes = vm.running_changes.iter();
     changes.any(|change| change.method == Method::Limit && change.to.value() < change.from.value())
-        || undone.is_some_and(|at| at <= now && now.since(at) < CACHE_REFILL)
+        || undone.is_some_and(|at| at <= now && now.since(at) < TUNING.cache_refill)
 }
 
 /// The measurements since the previous tick. With the learned `state`, pressure that a shrink has caused is ignored. An
@@ -129,7 +129,7 @@ fn has_used_all(vm: &VmView, max_plausible_need: Mib) -> bool {
 
 /// The memory that the guest's kernel can reserve without writing to it.
 fn reserved(vm: &VmView) -> Mib {
-    Mib(usable_memory(vm).0 / 8).max(RESERVED_LEAST)
+    Mib(usable_memory(vm).0 / 8).max(TUNING.least_kernel_reserve)
 }
 
 /// The memory that the guest can use now.

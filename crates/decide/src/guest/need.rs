@@ -4,8 +4,6 @@
 //! a floor or a cap, and [`Evaluation::need`] lists them in the order in which they [apply](super::bounds). Limits, holds and the
 //! capacity of the node come in later stages.
 
-use std::time::Duration;
-
 use vm_autoscale_model::{
     BoundCause, CEILING_PER_OVERHEAD, Hint, KnownPeak, Limits, Mib, Moment, Outlook,
     ProgramQuestion, Reason, Resource, Size, SizeBound, VmView,
@@ -21,13 +19,8 @@ use super::range::Range;
 use super::{Evaluation, measure, outlook};
 use crate::gates::least_free;
 use crate::learned::ResourceLearned;
-use crate::policy::SHORTAGE_FACTOR;
-use crate::tuning::FOLLOWS_DEFLATION;
+use crate::tuning::TUNING;
 use crate::usage::Usage;
-
-/// For this long after its start, a VM gets its configured size. Databases, Java and kubelet size themselves by the
-/// resources that they find when they start.
-pub(super) const STARTS: Duration = Duration::from_secs(5 * 60);
 
 /// What a guest needs of one resource, whether it may have that or not.
 pub(crate) struct Need {
@@ -208,7 +201,7 @@ impl Rules<'_> {
         // A change is at least as large as the margin. Otherwise the VM would follow its need in the smallest steps of the method.
         let size = if has < least && self.usage.under_pressure {
             // The need of a full guest is larger than the agent can measure.
-            (has + margin).max(has * SHORTAGE_FACTOR)
+            (has + margin).max(has * TUNING.shortage_growth)
         } else if has < least {
             has + margin
         } else if has < after_shrink + margin {
@@ -255,7 +248,7 @@ impl Rules<'_> {
     /// Raises the balloon's target above what the guest has taken. Otherwise its driver would inflate the balloon again.
     fn deflation(&self) -> Option<Bound> {
         let balloon = &self.state.balloon;
-        let is_recent = balloon.rested(self.evaluation.now) < FOLLOWS_DEFLATION;
+        let is_recent = balloon.rested(self.evaluation.now) < TUNING.growth_waits;
         if !balloon.has_deflated() || !is_recent || !self.method.grows_to(self.top) {
             return None;
         }
@@ -311,7 +304,7 @@ impl Rules<'_> {
             // The VM comes from another node, or is a copy.
             None => self.is_set_by_agent(),
         };
-        let has_just_started = !vm.resumed && uptime < STARTS && is_from_before;
+        let has_just_started = !vm.resumed && uptime < TUNING.start_lasts && is_from_before;
         if !has_just_started && !self.boots_with_set_cores() {
             return None;
         }

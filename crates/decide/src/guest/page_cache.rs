@@ -11,8 +11,7 @@ use super::Evaluation;
 use super::bounds::{Bound, Wanted};
 use super::methods::UsableMethod;
 use crate::learned::ResourceLearned;
-use crate::policy::SHORTAGE_FACTOR;
-use crate::tuning::{CACHE_KEPT_AFTER_SHRINK, CACHE_STEP, NUMA_RESERVE};
+use crate::tuning::TUNING;
 
 /// The reads per second of a guest whose cache is too small.
 pub(super) fn many_misses(vm: &VmView) -> Option<Mib> {
@@ -28,7 +27,7 @@ pub(super) fn record_cache_misses(vm: &VmView, state: &mut ResourceLearned, now:
     // An end beyond the longest time comes from a wrong clock.
     state.keep_cache_until = until
         .filter(|until| *until > now)
-        .map(|until| until.min(now + CACHE_KEPT_AFTER_SHRINK));
+        .map(|until| until.min(now + TUNING.cache_kept_after_shrink));
 }
 
 /// What a guest below its configured size can get for a cache that is too small.
@@ -97,7 +96,7 @@ impl Evaluation<'_> {
         if !method.grows_to(most) || vm.memory.auto_ballooning().can_lower() {
             return None;
         }
-        let size = size_for_cache(vm, method, method.allocation * SHORTAGE_FACTOR, most);
+        let size = size_for_cache(vm, method, method.allocation * TUNING.shortage_growth, most);
         Some(size.map_or(CacheWish::NoCapacity, |size| CacheWish::Spare {
             size,
             reads,
@@ -115,8 +114,8 @@ pub(super) fn size_for_cache(
     let (has, stops) = (method.allocation, &method.valid_sizes);
     let mut size = stops.stop_at_least(wanted).min(most);
     if let Some(free) = &vm.memory.bound_free {
-        let capacity = free.get()?.saturating_sub(NUMA_RESERVE);
+        let capacity = free.get()?.saturating_sub(TUNING.numa_reserve);
         size = size.min(stops.stop_at_most(has + capacity.into()));
     }
-    (size >= most.min(has + CACHE_STEP.into())).then_some(size)
+    (size >= most.min(has + TUNING.cache_step.into())).then_some(size)
 }

@@ -17,7 +17,7 @@ use super::{Evaluation, live, watchdog};
 use crate::gates;
 use crate::learned::Learned;
 use crate::policy;
-use crate::tuning::WORTHWHILE;
+use crate::tuning::TUNING;
 
 /// The sizes to which a guest can shrink now, if another guest needs its surplus.
 #[derive(Debug, Clone)]
@@ -33,7 +33,7 @@ impl Surplus {
     /// The size at which a guest of this `size` has given up `amount`, or as much of it as is a surplus.
     pub(crate) fn size_without(&self, size: Size, amount: Size) -> Size {
         let stops = &self.method.valid_sizes;
-        let end = stops.stop_at_most(size - amount.max(WORTHWHILE.into()));
+        let end = stops.stop_at_most(size - amount.max(TUNING.worthwhile.into()));
         end.max(self.least).min(size)
     }
 }

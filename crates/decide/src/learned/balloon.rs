@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::tuning::{AT_REST, FILE_FOLLOWS_AFTER, FILE_FOLLOWS_UNKNOWN_AFTER, RECLAIM_SHOWS};
+use crate::tuning::TUNING;
 use crate::usage::Usage;
 use vm_autoscale_model::{
     Amount, ChangeResult, GuestKind, MemoryDemand, MemoryTarget, Method, Mib, Moment, Outcome,
@@ -117,7 +117,7 @@ impl BalloonState {
         self.seen.filter(|seen| {
             vm.uptime
                 .get()
-                .is_none_or(|uptime| uptime + AT_REST >= seen.uptime)
+                .is_none_or(|uptime| uptime + TUNING.at_rest >= seen.uptime)
         })
     }
 
@@ -145,7 +145,7 @@ impl BalloonState {
         };
         if is_lowered {
             seen.lowered_from.get_or_insert(target.size.min(before));
-        } else if size > before || now.since(seen.since) >= AT_REST && size <= target.size {
+        } else if size > before || now.since(seen.since) >= TUNING.at_rest && size <= target.size {
             seen.lowered_from = None;
         }
         if let Some(requested) = vm.memory.requested_size() {
@@ -264,7 +264,7 @@ impl BalloonState {
             return false;
         };
         let was_full =
-            usage.was_full && now.since(seen.since) >= AT_REST && seen.in_doubt.is_none();
+            usage.was_full && now.since(seen.since) >= TUNING.at_rest && seen.in_doubt.is_none();
         let is_shown = usage.least > target || was_full;
         if is_shown {
             seen.deflation = Deflation::Confirmed(target);
@@ -299,7 +299,7 @@ impl BalloonState {
         let falls = last > Some(current)
             || seen
                 .and_then(|seen| seen.fell)
-                .is_some_and(|at| now.since(at) < AT_REST * 2)
+                .is_some_and(|at| now.since(at) < TUNING.at_rest * 2)
             || (boots(vm) || reboots) && !balloon.is_filled_at_boot;
         let known = seen.and(self.target.as_ref()).map(|target| target.size);
         let has_deflated = seen.is_some() && self.has_deflated();
@@ -338,7 +338,7 @@ impl BalloonState {
     /// Whether the balloon of `vm` is on its way to a lower target, also to one that the agent does not know.
     pub(crate) fn is_inflating(&self, vm: &VmView, now: Moment) -> bool {
         let fell = self.seen.and_then(|seen| seen.fell);
-        let has_just_fallen = fell.is_some_and(|at| now.since(at) < AT_REST);
+        let has_just_fallen = fell.is_some_and(|at| now.since(at) < TUNING.at_rest);
         let sizes = self.size_and_target(vm, now);
         sizes.is_some_and(|(size, target)| target < size)
             || has_just_fallen && self.set_by() == SetBy::Unknown
@@ -348,7 +348,7 @@ impl BalloonState {
     pub(crate) fn rises_to(&self, now: Moment) -> Option<Mib> {
         let seen = self
             .seen
-            .filter(|seen| seen.is_raised && now.since(seen.since) < AT_REST)?;
+            .filter(|seen| seen.is_raised && now.since(seen.since) < TUNING.at_rest)?;
         Some(self.target.as_ref()?.size).filter(|target| seen.size < *target)
     }
 
@@ -386,7 +386,7 @@ impl BalloonState {
     /// Whether the balloon has made the guest reclaim memory between its statistics of `before` and of `read`.
     pub(crate) fn explains_reclaim(&self, before: Moment, read: Moment) -> bool {
         let fell = self.seen.and_then(|seen| seen.fell);
-        fell.is_some_and(|fell| before.since(fell).max(fell.since(read)) <= RECLAIM_SHOWS)
+        fell.is_some_and(|fell| before.since(fell).max(fell.since(read)) <= TUNING.at_rest)
     }
 
     /// Whether the size has risen until the last tick, and not since.
@@ -448,9 +448,9 @@ impl BalloonState {
             self.seen.map(|seen| seen.size) == self.target.as_ref().map(|target| target.size);
         if is_at_target && self.set_by() == SetBy::Agent {
             // The file of a container is written without a command, which the next scale-up could overtake.
-            vm.kind() == GuestKind::Lxc || self.rested(now) >= FILE_FOLLOWS_AFTER
+            vm.kind() == GuestKind::Lxc || self.rested(now) >= TUNING.file_follows_after
         } else {
-            self.rested(now) >= FILE_FOLLOWS_UNKNOWN_AFTER && !is_edited
+            self.rested(now) >= TUNING.file_follows_unknown_after && !is_edited
         }
     }
 
@@ -498,7 +498,7 @@ impl Seen {
             self.rose = Some(now);
             self.in_doubt = self
                 .in_doubt
-                .filter(|at| now.since(*at) < AT_REST * 2)
+                .filter(|at| now.since(*at) < TUNING.at_rest * 2)
                 .and(Some(now));
         }
         // A time in the future comes from a clock that was set back.

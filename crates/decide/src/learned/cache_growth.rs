@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::tuning::{CACHE_READS_LAST, GROWN_CACHE_KEPT};
+use crate::tuning::TUNING;
 use vm_autoscale_model::{ChangeResult, Mib, Moment, Reason, Size};
 
 /// The scale-ups for one page cache.
@@ -28,7 +28,7 @@ impl CacheGrowth {
             from: last.map_or(change.from.into(), |last| last.from),
             to: change.to.into(),
             peak: last.map_or(Size::ZERO, |last| last.peak),
-            until: done.at + GROWN_CACHE_KEPT,
+            until: done.at + TUNING.grown_cache_kept,
         })
     }
 }
@@ -57,6 +57,6 @@ impl CacheReads {
 
     /// The amount that the guest has read, once the reads have lasted for a minute.
     pub(crate) fn lasting(self) -> Option<Size> {
-        (self.last.since(self.since) >= CACHE_READS_LAST).then_some(self.amount)
+        (self.last.since(self.since) >= TUNING.cache_reads_last).then_some(self.amount)
     }
 }

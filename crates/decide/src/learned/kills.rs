@@ -7,16 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use super::Rise;
 use crate::gates::memory_margin;
-use crate::policy::{FULL, SHORTAGE_FACTOR};
-use crate::tuning::{
-    CONFIRMED_WITHIN, DROP_OF_KILL, FAST_RISE, GROWTH_WAITS, IDLE_GROWTH_WAITS, NEARLY_FULL,
-    REFUSED_GROWTH_WAITS, RISE_LASTS, SMALL_STEP, STEADY_PEAK_COUNTS, UNSEEN_RISE,
-};
+use crate::policy::FULL;
+use crate::tuning::TUNING;
 use crate::usage::Usage;
-use vm_autoscale_model::{Mib, Moment, Size};
-
-/// A guest that has rested with this much available memory was not about to run out.
-const STILL_FREE: Mib = Mib(64);
+use vm_autoscale_model::{Moment, Size};
 
 /// The state for the memory of one guest.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
@@ -49,7 +43,8 @@ impl Kills {
         self.statistics.take_if(|(read, _)| *read != usage.read);
         let (_, had) = *self.statistics.get_or_insert((usage.read, allocation));
         if allocation > had {
-            (usage.under_pressure, usage.killed) = (false, usage.killed.and(Some(false)));
+            usage.under_pressure = false;
+            usage.killed = usage.killed.and(Some(false));
         }
     }
 
@@ -65,7 +60,7 @@ impl Kills {
         self.record_steady_peak(usage, rise, now);
         let has_rested = self
             .calm
-            .is_some_and(|(first, last)| last.since(first) >= RISE_LASTS);
+            .is_some_and(|(first, last)| last.since(first) >= TUNING.rise_lasts);
         let since = self.calm.map_or(now, |(since, _)| since);
         self.calm = (!rise.goes_on(now)).then_some((since, now));
         let dropped = self.dropped_from_full(usage, allocation, has_rested)
@@ -75,7 +70,8 @@ impl Kills {
         }
         let confirmed = self.unconfirmed.take_if(|_| usage.was_full);
         let killed = match usage.killed {
-            Some(_) => confirmed.is_some_and(|at| at <= now && now.since(at) <= CONFIRMED_WITHIN),
+            Some(_) => confirmed
+                .is_some_and(|at| at <= now && now.since(at) <= TUNING.kill_confirmed_within),
             None => dropped,
         };
         if killed {
@@ -85,10 +81,10 @@ impl Kills {
             } else {
                 Size::INFINITE
             };
-            self.growth = Some((now, most.min(allocation * SHORTAGE_FACTOR)));
+            self.growth = Some((now, most.min(allocation * TUNING.shortage_growth)));
         }
         self.growth = self.growth.filter(|(at, size)| {
-            *at <= now && now.since(*at) <= GROWTH_WAITS && allocation < *size * FULL
+            *at <= now && now.since(*at) <= TUNING.growth_waits && allocation < *size * FULL
         });
         killed
     }
@@ -104,9 +100,9 @@ impl Kills {
     ) {
         self.is_idle = self
             .growth
-            .is_some_and(|(at, _)| now.since(at) > IDLE_GROWTH_WAITS)
+            .is_some_and(|(at, _)| now.since(at) > TUNING.idle_growth_waits)
             && self.calm.is_some()
-            && usage.need() < allocation * (NEARLY_FULL - DROP_OF_KILL);
+            && usage.need() < allocation * (TUNING.full_before_kill.0 - TUNING.drop_of_kill.0);
         if self.is_idle && allocation * FULL > configured {
             self.growth = None;
         }
@@ -126,7 +122,7 @@ impl Kills {
     /// Notes that the node has refused growth. The size after a kill is a past peak, and a guest that waits for it gives up no memory.
     pub(crate) fn record_refusal(&mut self, now: Moment) {
         self.growth
-            .take_if(|(at, _)| now.since(*at) >= REFUSED_GROWTH_WAITS);
+            .take_if(|(at, _)| now.since(*at) >= TUNING.refused_growth_waits);
     }
 
     /// The size for the guest after a recent kill, until the guest has it.
@@ -137,8 +133,9 @@ impl Kills {
     fn record_steady_peak(&mut self, usage: &Usage, rise: &Rise, now: Moment) {
         let need = usage.need();
         self.steady_peak
-            .take_if(|(_, at)| *at > now || now.since(*at) > STEADY_PEAK_COUNTS);
-        if rise.speed() < SMALL_STEP.into() && self.steady_peak.is_none_or(|(peak, _)| need >= peak)
+            .take_if(|(_, at)| *at > now || now.since(*at) > TUNING.steady_peak_counts);
+        if rise.speed() < TUNING.small_step.into()
+            && self.steady_peak.is_none_or(|(peak, _)| need >= peak)
         {
             self.steady_peak = Some((need, now));
         }
@@ -149,10 +146,11 @@ impl Kills {
         let need = usage.need();
         // The balloon can have moved since the statistics.
         let held = self.statistics.map_or(allocation, |(_, held)| held);
-        let fills = rise.speed().0 > FAST_RISE && need + rise.within(UNSEEN_RISE) >= held;
+        let fills = rise.speed() > TUNING.fast_rise.per_second()
+            && need + rise.within(TUNING.unseen_rise) >= held;
         let killed_below = std::mem::replace(
             &mut self.killed_below,
-            fills.then_some(need - held * DROP_OF_KILL),
+            fills.then_some(need - held * TUNING.drop_of_kill),
         );
         killed_below.is_some_and(|below| need <= below)
     }
@@ -166,8 +164,8 @@ impl Kills {
         // A large guest can have gibibytes free at nine tenths of its memory.
         let reserve = Size::from(memory_margin(held.to_mib(), held.to_mib()));
         let dropped_from = |peak: Size, free: Size| {
-            peak >= (held * NEARLY_FULL).max(held - free)
-                && need <= peak.min(held) - held * DROP_OF_KILL
+            peak >= (held * TUNING.full_before_kill).max(held - free)
+                && need <= peak.min(held) - held * TUNING.drop_of_kill
         };
         // The node does not see memory that the guest's kernel reserves without writing to it.
         let spike = Size::from(usage.spike.unwrap_or_default());
@@ -175,7 +173,7 @@ impl Kills {
         let was_held = self
             .steady_peak
             .is_some_and(|(peak, _)| spike <= peak + reserve);
-        let has_fitted = has_rested && held - before >= STILL_FREE.into();
+        let has_fitted = has_rested && held - before >= TUNING.still_free.into();
         held == allocation
             && (!has_fitted && dropped_from(before, reserve)
                 || !was_held && dropped_from(spike, reserve * 2.0))

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::tuning::{RECURS_WITHIN, UNUSED_AFTER};
+use crate::tuning::TUNING;
 use vm_autoscale_model::{ChangeResult, Moment, Reason, Size};
 
 /// The scale-ups of one rise, or of a job that recurs.
@@ -50,16 +50,16 @@ impl Lead {
 
     /// Stores that the guest rises so far that it needs the lead.
     pub(crate) fn record_request(&mut self, now: Moment) {
-        self.recurs |= now.since(self.asked) >= UNUSED_AFTER;
+        self.recurs |= now.since(self.asked) >= TUNING.lead_unused_after;
         self.asked = now;
     }
 
     /// The time at which the unused part goes back, unless the guest asks for it again.
     pub(crate) fn ends(self) -> Moment {
         if self.recurs {
-            self.asked + RECURS_WITHIN
+            self.asked + TUNING.lead_recurs_within
         } else {
-            self.asked + UNUSED_AFTER
+            self.asked + TUNING.lead_unused_after
         }
     }
 }

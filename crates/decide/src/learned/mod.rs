@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::tuning::TUNING;
 use vm_autoscale_model::{
     ChangeResult, Format, Identity, LastBoot, LearnedState, Method, Moment, Outcome, Resource,
     Size, Snapshot, Stored, VmId, VmView,
@@ -229,7 +230,7 @@ impl Learned {
             .vms
             .keys()
             .filter_map(|vm| self.state(*vm, Resource::Memory).waited);
-        waits.any(|at| at <= now && now.since(at) <= crate::tuning::STILL_WAITS)
+        waits.any(|at| at <= now && now.since(at) <= TUNING.still_waits)
     }
 
     /// Stores the `memory` for managed VMs. Returns how far it has fallen since a decision of the last two seconds.

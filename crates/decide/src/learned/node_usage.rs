@@ -4,7 +4,7 @@
 //! rise itself: one step of the usage must not make the agent take memory that guests use.
 
 use super::Rise;
-use crate::tuning::{BALLOON_FREES, FAST_USAGE_COUNTS, SLOW_USAGE_COUNTS, USAGE_GOES_ON};
+use crate::tuning::TUNING;
 use vm_autoscale_model::{Moment, Size};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -19,12 +19,12 @@ impl NodeUsage {
     pub(crate) fn record(&mut self, used: Size, read: Moment) {
         let step = self.rise.record(used, read);
         let speed = self.rise.speed();
-        let seconds = if speed.0 > BALLOON_FREES {
-            FAST_USAGE_COUNTS
+        let recent = if speed > TUNING.balloon_frees.per_second() {
+            TUNING.fast_usage_counts
         } else {
-            SLOW_USAGE_COUNTS
+            TUNING.slow_usage_counts
         };
-        self.risen = (self.risen + step).min(speed * seconds);
+        self.risen = (self.risen + step).min(speed * recent.as_secs_f64());
     }
 
     /// The memory that the rise takes before a balloon can react.
@@ -34,6 +34,6 @@ impl NodeUsage {
 
     /// The further memory that the rise is expected to take.
     pub(crate) fn ahead(&self) -> Size {
-        self.risen * USAGE_GOES_ON
+        self.risen * TUNING.usage_goes_on
     }
 }

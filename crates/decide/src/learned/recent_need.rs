@@ -1,13 +1,9 @@
 //! The need of a grown VM in its last minutes. It outlasts a stop of any length, so that the next boot can have that memory.
 
-use std::time::Duration;
-
 use serde::{Deserialize, Serialize};
 
+use crate::tuning::TUNING;
 use vm_autoscale_model::{Mib, Moment, VmView};
-
-/// A need counts for between one and two of these periods. Services end before their VM does, so its last need says little.
-const PERIOD: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct RecentNeed {
@@ -35,7 +31,7 @@ impl RecentNeed {
         let started = vm.uptime.get().map(|uptime| now - uptime);
         let of_this_run = |(since, _): &(Moment, Mib)| started <= Some(*since) && *since <= now;
         let (since, highest) = self.period.filter(of_this_run).unwrap_or((now, need));
-        if now.since(since) >= PERIOD {
+        if now.since(since) >= TUNING.need_before_stop {
             self.peak = highest.max(need);
             self.period = Some((now, need));
         } else {

@@ -14,13 +14,10 @@ use super::recent_need::RecentNeed;
 use super::virtio_mem::Plugging;
 use super::{BalloonState, Rise};
 use crate::policy;
-use crate::tuning::{CACHE_KEPT, CACHE_KEPT_AFTER_SHRINK, CACHE_MISSED_AFTER_SHRINK};
+use crate::tuning::TUNING;
 use vm_autoscale_model::{
     Caps, ChangeResult, MOST_CHANGES, Moment, Outcome, Per, PolicyKind, Size,
 };
-
-/// The time after a refusal in which the hysteresis of the capacity applies.
-const REFUSED: Duration = Duration::from_secs(5 * 60);
 
 /// The state of one resource of one VM.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -168,17 +165,18 @@ impl ResourceLearned {
     pub(crate) fn cache_kept_until(&self, now: Moment) -> Moment {
         let was_shrunk = self
             .last_shrink
-            .is_some_and(|at| at <= now && now.since(at) <= CACHE_MISSED_AFTER_SHRINK);
+            .is_some_and(|at| at <= now && now.since(at) <= TUNING.cache_missed_after_shrink);
         if was_shrunk {
-            now + CACHE_KEPT_AFTER_SHRINK
+            now + TUNING.cache_kept_after_shrink
         } else {
-            now + CACHE_KEPT
+            now + TUNING.peak_window
         }
     }
 
     /// Whether the node had no capacity recently.
     pub(crate) fn was_refused(&self, now: Moment) -> bool {
-        self.refused.is_some_and(|at| now.since(at) < REFUSED)
+        self.refused
+            .is_some_and(|at| now.since(at) < TUNING.hysteresis_lasts)
     }
 
     /// The time of the last skipped change, if it is recent and the change before it was skipped too.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::tuning::{FASTEST_RISE, LEAD, RISE_LASTS, SMALL_STEP};
+use crate::tuning::TUNING;
 use vm_autoscale_model::{Moment, Size};
 
 /// The need of a guest, or the used memory of the node.
@@ -28,18 +28,19 @@ impl Rise {
         }
         let step = (value - before).max(Size::ZERO);
         let step_speed = step / read.since(at).as_secs_f64().max(1.0);
-        self.speed = if step < SMALL_STEP.into() {
+        self.speed = if step < TUNING.small_step.into() {
             step_speed.min(self.step_speed)
         } else {
             step_speed
         };
         self.step_speed = step_speed;
-        let is_recent =
-            |(base, since): &(Size, Moment)| *base <= before && read.since(*since) <= RISE_LASTS;
+        let is_recent = |(base, since): &(Size, Moment)| {
+            *base <= before && read.since(*since) <= TUNING.rise_lasts
+        };
         let base = self.base.filter(is_recent).unwrap_or((before, at));
-        if value - base.0 >= SMALL_STEP.into() {
+        if value - base.0 >= TUNING.small_step.into() {
             (self.base, self.rose) = (None, Some(read));
-        } else if before - value >= SMALL_STEP.into() {
+        } else if before - value >= TUNING.small_step.into() {
             (self.base, self.rose) = (None, None);
         } else {
             self.base = Some(base);
@@ -52,7 +53,7 @@ impl Rise {
     /// Whether the value is rising at `now`, also if it does so slowly or in steps.
     pub(crate) fn goes_on(&self, now: Moment) -> bool {
         self.rose
-            .is_some_and(|at| at <= now && now.since(at) <= RISE_LASTS)
+            .is_some_and(|at| at <= now && now.since(at) <= TUNING.rise_lasts)
     }
 
     /// The speed in MiB a second.
@@ -62,12 +63,12 @@ impl Rise {
 
     /// The memory that the rise takes within `time`, if it goes on.
     pub(crate) fn within(&self, time: Duration) -> Size {
-        self.speed.min(FASTEST_RISE) * time.as_secs_f64()
+        self.speed.min(TUNING.fastest_rise.per_second()) * time.as_secs_f64()
     }
 
     /// The memory that the rise takes before the agent can react.
     pub(crate) fn lead(&self) -> Size {
-        self.within(LEAD)
+        self.within(TUNING.lead)
     }
 
     /// The time of the last reading before the one of `read`.

@@ -3,10 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::tuning::TUNING;
 use vm_autoscale_model::{Mib, Moment, VmId};
-
-/// A VM that has not started again within this time counts as shut down.
-const RESTARTS_WITHIN: Duration = Duration::from_secs(30);
 
 /// The last size of each VM, with the first decision at which it did not run.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -17,7 +15,7 @@ impl Stops {
     pub(crate) fn record(&mut self, running: &BTreeMap<VmId, Mib>, now: Moment) -> Mib {
         self.0.retain(|vm, (_, stopped)| {
             let at = *stopped.get_or_insert(now);
-            !running.contains_key(vm) && at <= now && now.since(at) < RESTARTS_WITHIN
+            !running.contains_key(vm) && at <= now && now.since(at) < TUNING.restarts_within
         });
         let stopped = self.0.values().map(|(size, _)| *size).sum();
         self.0

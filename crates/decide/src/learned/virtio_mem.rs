@@ -20,23 +20,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::tuning::AT_REST;
+use crate::tuning::TUNING;
 use vm_autoscale_model::{
     CapabilityCause, FailedPlug, Mib, Moment, PlugFault, VirtioMem, VirtioMemStep, VmView,
 };
-
-/// The time within which the statistics show memory that is online.
-const SHOWS_WITHIN: Duration = Duration::from_secs(4);
-/// The time after which a request without an effect has failed.
-const FAILS_AFTER: Duration = Duration::from_secs(20);
-/// The time after which a failure is reported.
-const LASTS_FROM: Duration = Duration::from_secs(60);
-/// The pause between two visits to the guest agent, which can start later than the driver.
-const VISITS_EVERY: Duration = Duration::from_secs(3);
-/// The same after a failure.
-const VISITS_RARELY: Duration = Duration::from_secs(30);
-/// The least growth in which [`vm_autoscale_model::MemoryView::offline`] finds offline memory.
-const MEASURABLE: Mib = Mib(512);
 
 /// What is known about the device of one VM.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
@@ -85,7 +72,7 @@ impl Plugging {
 
     /// Follows the reading of `vm` at `now`.
     pub(crate) fn record_reading(&mut self, vm: &VmView, now: Moment) {
-        let was_stalled = self.fault_for(FAILS_AFTER, now) == Some(PlugFault::Stalled);
+        let was_stalled = self.fault_for(TUNING.plug_fails_after, now) == Some(PlugFault::Stalled);
         let (memory, boot) = (&vm.memory, &mut self.boot);
         let uptime = vm.uptime.get().unwrap_or(boot.uptime);
         // A reset removes the statistics.
@@ -111,7 +98,7 @@ impl Plugging {
             _ => Some(now),
         };
         boot.balloon = Some((actual, moved));
-        if moved.is_some_and(|at| now.since(at) < SHOWS_WITHIN) {
+        if moved.is_some_and(|at| now.since(at) < TUNING.plug_shows_within) {
             boot.total = None;
         } else if device.requested + device.plugged == Mib::ZERO {
             boot.total = Some(total);
@@ -128,7 +115,7 @@ impl Plugging {
             Some(before) if !boot.works => Some(total >= before + Mib(VirtioMem::TEST.0 / 2)),
             _ => memory
                 .offline
-                .filter(|_| device.growth() >= MEASURABLE)
+                .filter(|_| device.growth() >= TUNING.measurable_plug)
                 .map(|_| true),
         };
         boot.works = is_online.unwrap_or(boot.works);
@@ -155,7 +142,7 @@ impl Plugging {
 
     /// Whether the guest gets no more memory from the device. A stalled driver does, because only a request shows that it works again.
     pub(crate) fn has_failed(&self, now: Moment) -> bool {
-        self.fault_for(FAILS_AFTER, now)
+        self.fault_for(TUNING.plug_fails_after, now)
             .is_some_and(|fault| fault != PlugFault::Stalled)
     }
 
@@ -170,16 +157,19 @@ impl Plugging {
     }
 
     fn failure(&self, now: Moment) -> Option<FailedPlug> {
-        let fault = self.fault_for(FAILS_AFTER, now)?;
+        let fault = self.fault_for(TUNING.plug_fails_after, now)?;
         // A lock or a pause keeps the guest agent from bringing memory online.
         let was_tried = fault != PlugFault::Offline
             || self
                 .boot
                 .first_visit
-                .is_some_and(|at| now.since(at) >= FAILS_AFTER);
+                .is_some_and(|at| now.since(at) >= TUNING.plug_fails_after);
         Some(FailedPlug {
             fault,
-            is_lasting: was_tried && self.fault_for(LASTS_FROM, now).is_some(),
+            is_lasting: was_tried
+                && self
+                    .fault_for(TUNING.plug_failure_lasts_from, now)
+                    .is_some(),
         })
     }
 
@@ -197,13 +187,13 @@ impl Plugging {
         let device = vm.memory.virtio_mem?;
         self.boot.is_exempt = !may_grow;
         let (has_failed, boot) = (self.has_failed(now), self.boot);
-        let fault = self.fault_for(SHOWS_WITHIN, now);
+        let fault = self.fault_for(TUNING.plug_shows_within, now);
         let is_offline = fault == Some(PlugFault::Offline);
         self.leaves_offline |= is_offline;
         let pause = if self.failure(now).is_some() {
-            VISITS_RARELY
+            TUNING.guest_agent_pause_after_failure
         } else {
-            VISITS_EVERY
+            TUNING.guest_agent_pause
         };
         // The driver also stops when much of its memory is offline.
         let can_help =
@@ -241,7 +231,7 @@ impl Plugging {
             VirtioMem::TEST
         } else if requested > plugged {
             requested
-        } else if device.growth() > requested && rested >= AT_REST {
+        } else if device.growth() > requested && rested >= TUNING.at_rest {
             // After a scale-up, a rest would only take back the size that was asked for.
             if fits_memory && boot.is_lowered && !is_busy(vm) {
                 VirtioMem::REST

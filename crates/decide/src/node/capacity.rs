@@ -1,16 +1,13 @@
 //! Divides an amount of CPU or memory among the scale-ups that ask for it.
 
-use vm_autoscale_model::{Amount, Cores, Mib, Reason, Resource, Size};
+use vm_autoscale_model::{Amount, Cores, Reason, Resource, Size};
 
 use super::request::{Portion, Request};
+use crate::tuning::TUNING;
 
-/// Hysteresis, as a fraction of the node: a request that was refused recently is granted only when this much is free
-/// beyond its smallest step. Without it, small amounts would each cause a change.
-const HYSTERESIS: f64 = 0.02;
 /// The largest hysteresis, for large nodes. For CPU, this is also the least capacity that a refused request waits for,
 /// unless it requests less.
 const HYSTERESIS_CPU: Cores = Cores::whole(1);
-const HYSTERESIS_MEMORY: Mib = Mib::gib(1);
 /// Smaller differences are rounding errors.
 const ROUNDING: f64 = 1e-9;
 
@@ -35,13 +32,13 @@ impl Capacity {
     pub(super) fn new(resource: Resource, whole: Size) -> Self {
         let largest = match resource {
             Resource::Cpu => HYSTERESIS_CPU.into(),
-            Resource::Memory => HYSTERESIS_MEMORY.into(),
+            Resource::Memory => TUNING.most_hysteresis.into(),
         };
         Self {
             resource,
             left: Size::ZERO,
             committed: Size::ZERO,
-            hysteresis: (whole * HYSTERESIS).min(largest),
+            hysteresis: (whole * TUNING.hysteresis).min(largest),
             reserved: Size::ZERO,
         }
     }

@@ -6,7 +6,7 @@ use vm_autoscale_model::Size;
 
 use super::balance::GuestTarget;
 use super::division::Division;
-use crate::tuning::KEPT_FROM_GROWTH;
+use crate::tuning::TUNING;
 
 /// The uses of memory, in the order in which they are served. The present need of each guest comes before all of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -126,7 +126,7 @@ impl Claim {
             && guest.grant.standing().has_range
             && !adjustment.is_filled_at_boot;
         let below_configured = if gives {
-            let half = (adjustment.configured * KEPT_FROM_GROWTH).min(configured);
+            let half = (adjustment.configured * TUNING.kept_from_growth).min(configured);
             [
                 (Rank::Recent, recent.min(half)),
                 (Rank::Peak, peak.min(half)),

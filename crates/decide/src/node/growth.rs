@@ -18,7 +18,7 @@ use vm_autoscale_model::{Mib, Reason, Size, Snapshot, VmId};
 use super::grant::Grant;
 use super::memory::NodeMemory;
 use super::overcommit::gives;
-use crate::tuning::{GROWTH_UNUSED, WORTHWHILE};
+use crate::tuning::TUNING;
 
 /// The terms of the node's account for this rule. All are zero if the admin has set a ratio.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -54,7 +54,7 @@ impl Growth {
     }
 }
 
-/// Takes back the growth that guests do not use: at once if the node `is_short` of memory for a scale-up, and after [`GROWTH_UNUSED`] if
+/// Takes back the growth that guests do not use: at once if the node `is_short` of memory for a scale-up, and after [`growth_unused`](crate::tuning::Tuning::growth_unused) if
 /// a guest lacks its configured size. Otherwise it stays for the next job, until the policy takes it.
 pub(super) fn return_unused(grants: &mut [&mut Grant], memory: &NodeMemory, is_short: bool) {
     let is_reduced =
@@ -65,13 +65,14 @@ pub(super) fn return_unused(grants: &mut [&mut Grant], memory: &NodeMemory, is_s
         .iter_mut()
         .filter(|g| g.allocation_delta() <= Size::ZERO)
     {
-        let is_due = is_short || is_missed && grant.offer().growth_unused_for >= GROWTH_UNUSED;
+        let is_due =
+            is_short || is_missed && grant.offer().growth_unused_for >= TUNING.growth_unused;
         let Some(step) = grant.offer().without_unused_growth.clone() else {
             continue;
         };
         // A guest at the top of its job has a little more than its headroom, and would grow again.
         let amount = -step.delta();
-        let is_worth = amount >= WORTHWHILE.into() || amount >= grant.measured().growth;
+        let is_worth = amount >= TUNING.worthwhile.into() || amount >= grant.measured().growth;
         if is_due && is_worth && !grant.measured().rises && amount > -grant.allocation_delta() {
             grant.plan(step, Reason::UnusedGrowth);
         }
@@ -109,7 +110,7 @@ pub(crate) fn short_ranges(
             let free = memory.capacity - memory.configured - kept;
             most = most.max((free + idle).min(memory.growth.bound));
         }
-        let steps = Mib(most.to_mib().0 / WORTHWHILE.0 * WORTHWHILE.0);
+        let steps = Mib(most.to_mib().0 / TUNING.worthwhile.0 * TUNING.worthwhile.0);
         (configured + most < g.allowed().max?.into()).then_some((vm.id, steps))
     };
     grants.iter().filter_map(|g| short_range(g)).collect()

@@ -21,7 +21,7 @@ use crate::guest::live::{check_growth, known_configured_size, memory_method, nee
 use crate::guest::methods::{UsableMethod, usable_method};
 use crate::learned::virtio_mem::Circumstances;
 use crate::learned::{Learned, ResourceLearned, has_ceiling, size_at_start, size_for_file};
-use crate::tuning::{AT_REST, REPEATS_TARGET};
+use crate::tuning::TUNING;
 
 /// The part of the plan for the guests with these `grants` and `changes`. `node` is `None` if its memory is unknown.
 pub(crate) fn live_sizes(
@@ -78,7 +78,7 @@ pub(crate) fn live_sizes(
         let own = Vec::from_iter(changes.iter().filter(|change| change.vm == vm.id));
         if let Some(taken) = guest.taken_size(now).filter(|_| own.is_empty()) {
             all.outdated_shrinks.push(taken);
-            if state.balloon.rested(now) >= REPEATS_TARGET {
+            if state.balloon.rested(now) >= TUNING.repeats_target {
                 let balloon = &mut learned.state_mut(vm.id, Resource::Memory).balloon;
                 balloon.record_taken_size(taken.size);
             }
@@ -258,7 +258,8 @@ impl Guest<'_> {
     fn size_without_balloon(&self, now: Moment) -> Option<LiveSize> {
         let (vm, memory) = (self.vm, &self.vm.memory);
         let has_both = memory.plugged_growth() > Mib::ZERO && !memory.is_balloon_empty();
-        let is_at_rest = vm.running_changes.is_empty() && self.state.balloon.rested(now) >= AT_REST;
+        let is_at_rest =
+            vm.running_changes.is_empty() && self.state.balloon.rested(now) >= TUNING.at_rest;
         (has_both && is_at_rest && self.grant.step.is_none()).then(|| LiveSize {
             vm: vm.id,
             method: self.method.method,
@@ -276,7 +277,7 @@ impl Guest<'_> {
         // A reboot also empties the balloon. The guest then sends no statistics, and the old target still counts.
         self.grant.allowed().wanted?;
         let (size, target) = balloon.size_and_target(vm, now)?;
-        let is_at_rest = size == target && balloon.rested(now) >= AT_REST * 2;
+        let is_at_rest = size == target && balloon.rested(now) >= TUNING.at_rest * 2;
         (self.grant.standing().has_opted_out && is_at_rest).then(|| LiveSize {
             vm: vm.id,
             method: self.method.method,

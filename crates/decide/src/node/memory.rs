@@ -28,7 +28,7 @@ use crate::learned::{BalloonState, Learned};
 use crate::readings::{
     is_starting, pending_growth, pending_release, remaining_changes, running, unselected,
 };
-use crate::tuning::{ARRIVAL_FILLS, FREED_DURING_START, KVM_BALLOON_FREES, SLACK, WORTHWHILE};
+use crate::tuning::TUNING;
 use terms::Terms;
 
 /// The memory of the node in this tick. Free amounts are above the reserve, and negative below it.
@@ -186,7 +186,8 @@ impl Managed {
         }
         self.growing += (target - current).max(Size::ZERO);
         self.being_freed += (current - target).max(Size::ZERO);
-        self.freed_late += (occupied.min(current) - target - FREED_DURING_START).max(Size::ZERO);
+        self.freed_late +=
+            (occupied.min(current) - target - TUNING.freed_during_start()).max(Size::ZERO);
         self.below_configured += configured - target;
         // The empty balloon of a boot is no growth.
         if balloon.is_agents(vm) || !vm.running_changes.is_empty() {
@@ -286,7 +287,7 @@ impl NodeMemory {
 
     /// The deficit that is tolerated without reclaiming memory.
     pub(crate) fn slack(&self) -> Size {
-        self.usual_buffer * SLACK
+        self.usual_buffer * TUNING.slack
     }
 
     /// The memory that the agent can return to guests now. None of it comes from the reserve.
@@ -305,7 +306,7 @@ impl NodeMemory {
     /// Whether so little is free that the next need can be refused.
     pub(crate) fn is_buffer_gone(&self) -> bool {
         self.cause == ReclaimCause::Swapping
-            || self.free_after_shrinks() - self.being_freed < self.buffer * SLACK
+            || self.free_after_shrinks() - self.being_freed < self.buffer * TUNING.slack
     }
 
     /// What the evaluation of a guest needs to know.
@@ -321,7 +322,7 @@ impl NodeMemory {
             sizes_fit: self.sizes_fit(),
             displaces_auto_ballooned: self.displaces_auto_ballooned,
             // A balloon at rest can be a step above the configured size.
-            has_growth: self.growth.in_use >= WORTHWHILE.into(),
+            has_growth: self.growth.in_use >= TUNING.worthwhile.into(),
             pvestatd_share: self.pvestatd_share,
         }
     }
@@ -431,8 +432,9 @@ impl NodeMemory {
     /// The largest such cache that its balloon frees before an arriving VM has filled the node, if all caches together hold `held`. The
     /// balloons move at once, a second after the arrival has begun.
     pub(crate) fn largest_cache(&self, held: Size) -> Size {
-        let seconds = (self.uncommitted() + self.reserve + held) / ARRIVAL_FILLS;
-        KVM_BALLOON_FREES * (seconds - 1.0)
+        let seconds =
+            (self.uncommitted() + self.reserve + held) / TUNING.arrival_fills.per_second();
+        TUNING.kvm_balloon_frees.per_second() * (seconds - 1.0)
     }
 
     /// Subtracts a scale-up from all free amounts.

@@ -4,11 +4,10 @@ use vm_autoscale_model::{Mib, Overcommit, Protection, Size, Snapshot, VmView};
 
 use super::grant::Grant;
 use super::memory::NodeMemory;
+use crate::tuning::TUNING;
 
 /// The swap space that protects a node, as a fraction of its memory.
 pub const ENOUGH_SWAP: f64 = 0.25;
-/// The largest fraction of its configured size that a managed Linux VM is expected to do without.
-const RECLAIMABLE: f64 = 0.5;
 
 /// The largest safe ratio of the configured sizes to the node's memory for VMs. docs/dev/measurements.md has the measurements.
 pub fn safe_overcommit(protection: Protection) -> f64 {
@@ -22,7 +21,8 @@ pub fn safe_overcommit(protection: Protection) -> f64 {
 /// The memory that `vm` can do without for good, if it must keep `least`.
 pub(super) fn gives((vm, least): (&VmView, Mib)) -> Size {
     let configured = vm.configured_options.most_memory();
-    Size::from(configured.saturating_sub(least)).min(Size::from(configured) * RECLAIMABLE)
+    let most = Size::from(configured) * (1.0 - TUNING.kept_from_growth.0);
+    Size::from(configured.saturating_sub(least)).min(most)
 }
 
 /// The figures of a node with these `grants` for memory.

@@ -10,7 +10,7 @@ use super::request::Demand;
 use crate::guest::allowance::Step;
 use crate::guest::cache_growth::CacheRequest;
 use crate::guest::surplus::Surplus;
-use crate::tuning::CACHE_STEP;
+use crate::tuning::TUNING;
 
 /// Takes as much surplus as the node lacks after it has `granted` this much to scale-ups. Unused leads go before caches.
 pub(super) fn reclaim(grants: &mut [&mut Grant], memory: &NodeMemory, granted: Size) {
@@ -93,7 +93,7 @@ pub(super) fn grow_caches(grants: &mut [&mut Grant], memory: &mut NodeMemory) {
             |more: Size| asked.min(method.valid_sizes.stop_at_most(method.allocation + more));
         let allowed = up_to(largest - grant.measured().grown_cache);
         let to = allowed.min(up_to(free));
-        let least = asked.min(method.allocation + CACHE_STEP.into());
+        let least = asked.min(method.allocation + TUNING.cache_step.into());
         let is_outranked =
             waiting.is_some_and(|(priority, _)| priority > grant.standing().priority);
         if !is_outranked && to >= least {

@@ -15,19 +15,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::gates::{least_free_of, memory_margin};
+use crate::tuning::TUNING;
 use vm_autoscale_model::{Mib, Moment, Reason, Size};
 
 use super::window::{Demand, PeakWindow, Rule};
-use super::{FULL, Observation, SHORTAGE_FACTOR, Want, clamp_size, with_headroom};
-
-/// Scale-ups within this time belong to the same rise.
-const SAME_RISE: Duration = Duration::from_secs(60);
-/// The largest number of doublings of the reserve in one rise.
-const MAX_DOUBLINGS: u32 = 4;
-/// The window of the peak. With two hours, shrinks cause twice as many shortages.
-const WINDOW: Duration = Duration::from_secs(3 * 3600);
-/// The extension of the window for each reversed shrink.
-const PER_REVERSAL: Duration = Duration::from_secs(3600);
+use super::{FULL, Observation, Want, clamp_size, with_headroom};
 
 /// The state of the rule for one VM.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -60,8 +52,8 @@ impl MemoryRule {
             ))
         };
         let rule = Rule {
-            window: WINDOW,
-            per_reversal: PER_REVERSAL,
+            window: TUNING.peak_window,
+            per_reversal: TUNING.window_per_reversal,
             unit: Mib::gib(1).into(),
             // After a smaller shrink, a slow rise would undo it in many small steps.
             least: free(need),
@@ -74,7 +66,7 @@ impl MemoryRule {
         let known = clamp_size(known, observation.max);
         self.window.record(observation, known, is_full);
         let least = if is_full {
-            (need + free(need)).max(known * SHORTAGE_FACTOR)
+            (need + free(need)).max(known * TUNING.shortage_growth)
         } else {
             need + free(need)
         };
@@ -89,9 +81,10 @@ impl MemoryRule {
             let least = (least + ahead).max(allocation + free(need));
             let amount = with_headroom(observation, need.max(peak)).max(least);
             let need = observation.resource.amount(need);
-            let reason = match observation.under_pressure {
-                true => Reason::UnderMemoryPressure { need },
-                false => Reason::NeedsMore { need },
+            let reason = if observation.under_pressure {
+                Reason::UnderMemoryPressure { need }
+            } else {
+                Reason::NeedsMore { need }
             };
             (amount, reason)
         });
@@ -107,20 +100,24 @@ impl MemoryRule {
 
     /// The peak of the last three hours, with headroom.
     pub(super) fn size_for_peak(&self, observation: &Observation<'_>) -> Size {
-        with_headroom(observation, self.window.peak(observation.now, WINDOW))
+        with_headroom(
+            observation,
+            self.window.peak(observation.now, TUNING.peak_window),
+        )
     }
 
     /// The memory beyond the least size. For consecutive scale-ups it is 0, 1, 3, 7 … times the reserve. An increase
     /// counts as a scale-up if it is at least three quarters of `free`, the least free memory.
     fn extra_for_rise(&mut self, observation: &Observation<'_>, value: Size, free: Size) -> Size {
-        let (now, has) = (observation.now, observation.allocation);
+        let now = observation.now;
+        let has = observation.allocation;
         let rise = self
             .rise
-            .filter(|rise| rise.at <= now && now.since(rise.at) <= SAME_RISE);
+            .filter(|rise| rise.at <= now && now.since(rise.at) <= TUNING.dimms_of_one_rise);
         let (allocation, doublings) = match rise {
             // A balloon that is still moving, or its last small step, is no further scale-up.
             Some(rise) if has < rise.allocation + free * 0.75 => (rise.allocation, rise.doublings),
-            Some(rise) => (has, (rise.doublings + 1).min(MAX_DOUBLINGS)),
+            Some(rise) => (has, (rise.doublings + 1).min(TUNING.most_doublings)),
             None => (has, 0),
         };
         self.rise = Some(Rise {

@@ -23,12 +23,8 @@ use vm_autoscale_model::{
 
 /// Usage of this fraction of the allocation counts as full: samples of one second are accurate to about one percent.
 pub const FULL: f64 = 0.99;
-/// The factor of a scale-up for a guest that uses all of its memory or is under memory pressure.
-pub(super) const SHORTAGE_FACTOR: f64 = 1.5;
 /// The least factor between a need of CPU and its size. With less, the VM would be full again after each shrink.
 const LEAST_FREE: f64 = 1.02;
-/// The size that is enough for now follows the peak of this time.
-const ENOUGH_WINDOW: Duration = Duration::from_secs(600);
 
 /// Usage over a span of time.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]

@@ -18,10 +18,8 @@ use super::cpu::full_use;
 use super::memory::growth_threshold;
 use super::peaks::Peaks;
 use super::window::PeakWindow;
-use super::{
-    ENOUGH_WINDOW, FULL, Observation, Policy, Sample, Want, length, mean, with_headroom,
-    with_margin,
-};
+use super::{FULL, Observation, Policy, Sample, Want, length, mean, with_headroom, with_margin};
+use crate::tuning::TUNING;
 
 /// The memory step, as in the predecessor. The CPU step is one core.
 const MEMORY_STEP: Mib = Mib(512);
@@ -218,10 +216,10 @@ impl Threshold {
     /// was measured for less time.
     fn enough_now(&self, observation: &Observation<'_>) -> Size {
         let (now, usages) = (observation.now, &self.usages);
-        if observation.under_pressure || !usages.observed_for(now, ENOUGH_WINDOW) {
+        if observation.under_pressure || !usages.observed_for(now, TUNING.enough_window) {
             return observation.allocation;
         }
-        let most = usages.peak(now, ENOUGH_WINDOW);
+        let most = usages.peak(now, TUNING.enough_window);
         least_size(observation, most).max(observation.min.min(observation.max))
     }
 

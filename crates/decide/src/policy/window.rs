@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use vm_autoscale_model::{Amount, Moment, NextShrink, Outlook, Reason, RecentNeed, Size};
 
 use super::peaks::Peaks;
-use super::{ENOUGH_WINDOW, FULL, Observation, Want, clamp_size, round_up_to_step, with_headroom};
+use super::{FULL, Observation, Want, clamp_size, round_up_to_step, with_headroom};
+use crate::tuning::TUNING;
 
 /// The longest window. Older data is not stored.
 const LONGEST: Duration = Duration::from_secs(24 * 3600);
@@ -113,7 +114,7 @@ impl PeakWindow {
         let is_measured =
             waited.is_some() || self.full.highest_since(now - LONGEST) < self.peak(now, LONGEST);
         (
-            Some(size(ENOUGH_WINDOW)),
+            Some(size(TUNING.enough_window)),
             (is_measured && need(LONGEST) < observation.max * FULL).then(|| size(LONGEST)),
         )
     }
@@ -180,11 +181,15 @@ impl PeakWindow {
         });
         let amount = clamp_size(amount, observation.max).max(observation.min.min(observation.max));
         // The size to which a full node may reduce the VM.
-        let enough_now = if demand.is_full || !self.observed_for(observation.now, ENOUGH_WINDOW) {
-            observation.allocation
-        } else {
-            with_headroom(observation, self.peak(observation.now, ENOUGH_WINDOW))
-        };
+        let enough_now =
+            if demand.is_full || !self.observed_for(observation.now, TUNING.enough_window) {
+                observation.allocation
+            } else {
+                with_headroom(
+                    observation,
+                    self.peak(observation.now, TUNING.enough_window),
+                )
+            };
         Want {
             amount,
             enough: enough_now.min(amount),

@@ -10,10 +10,7 @@ use vm_autoscale_model::{
 use super::{Growth, Managed};
 use crate::learned::Learned;
 use crate::readings::{running, unselected};
-use crate::tuning::{
-    BUFFER, BUFFER_RANGE, CACHES_FILL_NODE, CLEARLY_AVAILABLE, FREED_DURING_START,
-    MOST_WITH_GROWTH, SLACK,
-};
+use crate::tuning::TUNING;
 
 /// The readings of one tick, from which the terms follow.
 pub(super) struct Terms<'a> {
@@ -137,7 +134,7 @@ impl<'a> Terms<'a> {
 
     /// The memory that starting VMs can touch before a balloon has freed any.
     pub(super) fn rise_of_starts(&self) -> Size {
-        self.of_starting_vms().min(FREED_DURING_START)
+        self.of_starting_vms().min(TUNING.freed_during_start())
     }
 
     /// The most memory that the node may use by `max_memory` and the reserve.
@@ -173,14 +170,14 @@ impl<'a> Terms<'a> {
     /// The ARC counts as used here, because it is the cache of all other guests.
     pub(super) fn for_caches(&self) -> Size {
         let used = self.used() + self.demand.arc.into() + self.managed.above_configured;
-        self.total * CACHES_FILL_NODE - used - self.managed.withheld
+        self.total * TUNING.caches_fill_node - used - self.managed.withheld
     }
 
     /// The growth that the bound allows to all VMs together.
     fn most_growth(&self) -> Size {
         match self.limits.memory_overcommit {
             MemoryOvercommit::Auto => {
-                (self.capacity() * MOST_WITH_GROWTH - self.configured() - self.of_arrivals())
+                (self.capacity() * TUNING.most_with_growth - self.configured() - self.of_arrivals())
                     .max(Size::ZERO)
             }
             MemoryOvercommit::UpTo(_) => Size::ZERO,
@@ -248,7 +245,7 @@ impl<'a> Terms<'a> {
 
     /// The part of that lack which is too large to tolerate; zero or less if the configured sizes count as fitting.
     fn lack_beyond_slack(&self) -> Size {
-        self.lack() - self.usual_buffer() * SLACK
+        self.lack() - self.usual_buffer() * TUNING.slack
     }
 
     pub(super) fn lack_without_growth(&self) -> Size {
@@ -265,11 +262,12 @@ impl<'a> Terms<'a> {
     }
 
     fn is_swapping(&self) -> bool {
-        self.demand.is_strained && self.reported < self.total * CLEARLY_AVAILABLE
+        self.demand.is_strained && self.reported < self.total * TUNING.clearly_available
     }
 
     pub(super) fn usual_buffer(&self) -> Size {
-        (self.total * BUFFER).clamp(BUFFER_RANGE.0.into(), BUFFER_RANGE.1.into())
+        (self.total * TUNING.buffer)
+            .clamp(TUNING.buffer_range.0.into(), TUNING.buffer_range.1.into())
     }
 
     /// The last of the ARC, which stays with ZFS.
