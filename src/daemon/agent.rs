@@ -27,7 +27,7 @@ use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
     Change, ChangeResult, ClusterFindings, EventKind, Mib, Moment, NodeName, Outcome, Plan,
-    Reading, Reclaimed, Resource, Selection, Snapshot, VmId, VmView,
+    Reading, Resource, Selection, Snapshot, VmId, VmView,
 };
 use vm_autoscale_observe::Readings;
 use vm_autoscale_pve::ladder::DimmLimits;
@@ -197,14 +197,14 @@ impl Agent {
             self.announce_returns(&plan);
             // No later tick would let a container grow into its gap.
             if self.process.options.once {
-                plan.reclaimed.gaps.clear();
+                plan.gaps.clear();
             }
             self.changes.executor.keep_hard_limits(&snapshot, &plan);
             self.changes.executor.keep_oom_scores(&snapshot, &plan);
             self.huge_pages
                 .follow(&self.process.layout, &snapshot, &plan);
             self.changes.begin_all(&mut plan, &self.inputs.observer);
-            self.follow_reclaimed(&plan.reclaimed);
+            self.follow_sizes(&plan);
             if snapshot.cluster.quorate.get() == Some(true) && snapshot.cluster.pause.is_none() {
                 self.changes.check_lines(&plan, &self.inputs.observer);
             }
@@ -222,19 +222,19 @@ impl Agent {
     }
 
     /// Watches the guests that can grow closely, and updates the files that must follow their sizes.
-    fn follow_reclaimed(&mut self, reclaimed: &Reclaimed) {
+    fn follow_sizes(&mut self, plan: &Plan) {
         self.inputs.observer.watch_closely(
-            |vm| reclaimed.watched.contains(&vm),
-            |vm| reclaimed.virtio_mem.iter().any(|(other, _)| *other == vm),
+            |vm| plan.watched.contains(&vm),
+            |vm| plan.upkeep.virtio_mem.iter().any(|(other, _)| *other == vm),
         );
-        for (vm, update) in &reclaimed.file_updates {
+        for (vm, update) in &plan.upkeep.file_updates {
             commands::update_file(self, *vm, *update);
         }
     }
 
     /// Names the guests that have opted out since the last tick, and are below their configured memory.
     fn announce_returns(&self, plan: &Plan) {
-        for (vm, size) in &plan.reclaimed.configured {
+        for (vm, size) in &plan.live.configured {
             let was_managed = self.state().is_some_and(|state| state.vm(*vm).is_some());
             if was_managed
                 && plan.verdict(*vm, Resource::Memory).is_none()
@@ -517,11 +517,11 @@ impl Agent {
 
     /// Updates the files that must follow the sizes after `plan`, because no later tick does.
     async fn update_files_once(&mut self, plan: &Plan) {
-        let mut updates = plan.reclaimed.file_updates.clone();
+        let mut updates = plan.upkeep.file_updates.clone();
         let has_moved = plan
             .changes
             .iter()
-            .any(|change| plan.reclaimed.live_size(change).is_some());
+            .any(|change| plan.live.live_size(change).is_some());
         // Ending auto-ballooning and writing the size are two updates.
         for decides_again in [has_moved, has_moved, false] {
             for (vm, update) in std::mem::take(&mut updates) {
@@ -530,7 +530,7 @@ impl Agent {
             }
             if decides_again {
                 self.take_two_samples().await;
-                updates = self.decide().await.1.reclaimed.file_updates;
+                updates = self.decide().await.1.upkeep.file_updates;
             }
         }
     }
@@ -547,13 +547,15 @@ impl Agent {
     pub(super) async fn stop(&mut self, why: &str) {
         commands::close(self);
         self.services.close();
-        let has_grown_guest = self.changes.reclaimed.killed_first.values().any(|it| *it);
+        let has_grown_guest = self.changes.safeguards.killed_first.values().any(|it| *it);
         let was_busy = !self.activity().changes().is_empty();
         let mut reduced = self.changes.return_what_fits(&self.inputs.observer);
         self.finish(super::STOP_WITHIN).await;
         // A running change has hidden its guest's unused growth, and reduced guests can get what the grown ones have given up.
         if has_grown_guest && (was_busy || !reduced.is_empty()) {
-            self.changes.reclaimed = self.decide().await.1.reclaimed;
+            let (_, plan) = self.decide().await;
+            self.changes.live = plan.live;
+            self.changes.safeguards = plan.safeguards;
             reduced = self.changes.return_what_fits(&self.inputs.observer);
             self.finish(super::STOP_WITHIN).await;
         }

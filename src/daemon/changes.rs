@@ -11,7 +11,9 @@ use super::line_checks::LineChecks;
 use crate::commands::Activity;
 use vm_autoscale_act::{Executor, ExecutorUpdate, Slot, unplug_time};
 use vm_autoscale_model::ticks::{Runner, SAMPLE_EVERY, Schedule};
-use vm_autoscale_model::{Change, ChangeResult, LiveSize, Mib, Plan, Reclaimed, Resource, VmId};
+use vm_autoscale_model::{
+    Change, ChangeResult, LiveSize, LiveSizes, Mib, Plan, Resource, Safeguards, VmId,
+};
 use vm_autoscale_observe::Observer;
 
 /// The executor, and the work that is in progress.
@@ -27,8 +29,9 @@ pub(super) struct Changes {
     begun: BTreeMap<VmId, (Instant, Duration)>,
     /// The reasons for the next tick.
     pub(super) schedule: Schedule,
-    /// The reclaimed memory of the last plan.
-    pub(super) reclaimed: Reclaimed,
+    /// The parts of the last plan that commands and the stop need.
+    pub(super) live: LiveSizes,
+    pub(super) safeguards: Safeguards,
     line_checks: LineChecks,
 }
 
@@ -39,7 +42,8 @@ impl Changes {
             activity,
             reports: mpsc::unbounded_channel(),
             begun: BTreeMap::new(),
-            reclaimed: Reclaimed::default(),
+            live: LiveSizes::default(),
+            safeguards: Safeguards::default(),
             line_checks: LineChecks::default(),
             // The first decision needs two samples.
             schedule: Schedule::new(SAMPLE_EVERY),
@@ -51,12 +55,13 @@ impl Changes {
         let mut schedule = std::mem::take(&mut self.schedule);
         schedule.begin_changes(plan, &mut Starter(self, guests));
         self.schedule = schedule;
-        self.reclaimed = plan.reclaimed.clone();
-        for &keeps in &plan.reclaimed.outdated_shrinks {
+        self.live = plan.live.clone();
+        self.safeguards = plan.safeguards.clone();
+        for &keeps in &plan.upkeep.outdated_shrinks {
             let executor = self.executor.clone();
             tokio::spawn(async move { executor.stop_shrink(keeps).await });
         }
-        for &(vm, step) in &plan.reclaimed.virtio_mem {
+        for &(vm, step) in &plan.upkeep.virtio_mem {
             let executor = self.executor.clone();
             tokio::spawn(async move { executor.follow_virtio_mem(vm, step).await });
         }
@@ -65,9 +70,9 @@ impl Changes {
     /// Starts to take back unused growth and to return the node's free memory before the agent stops. Returns the guests that stay reduced, with their
     /// configured sizes.
     pub(super) fn return_what_fits(&mut self, guests: &Observer) -> BTreeMap<VmId, Mib> {
-        let mut reduced = self.reclaimed.configured.clone();
-        for change in std::mem::take(&mut self.reclaimed.at_stop) {
-            if let Some(live) = self.reclaimed.live_size(&change) {
+        let mut reduced = self.live.configured.clone();
+        for change in std::mem::take(&mut self.safeguards.at_stop) {
+            if let Some(live) = self.live.live_size(&change) {
                 reduced.retain(|vm, size| (*vm, *size) != (live.vm, live.size));
                 self.set_live(change, live);
             } else if !self.activity.is_changing(change.vm) && !self.activity.is_reserved(change.vm)
@@ -87,7 +92,7 @@ impl Changes {
     /// Starts the changes of one VM that an admin has ordered.
     pub(super) fn begin_ordered(&mut self, mut changes: Vec<Change>, guests: &Observer) {
         changes.retain(|change| {
-            let live = self.reclaimed.live_size(change);
+            let live = self.live.live_size(change);
             live.map(|it| self.set_live(change.clone(), it)).is_none()
         });
         self.begin(changes, None, guests);

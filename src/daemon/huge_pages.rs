@@ -40,7 +40,7 @@ fn step_for(snapshot: &Snapshot, plan: &Plan) -> Option<Step> {
 fn inflates_balloon(vm: &VmView, plan: &Plan) -> bool {
     let memory = vm.memory.configured;
     let has_ceiling = vm.configured_options.before_prepare.memory.is_some();
-    let is_held = plan.reclaimed.targets.get(&vm.id).is_some_and(|target| {
+    let is_held = plan.live.targets.get(&vm.id).is_some_and(|target| {
         target.size < memory && (target.set_by == SetBy::Agent || has_ceiling)
     });
     let shrinks = |change: &Change| {

@@ -90,7 +90,7 @@ impl OomScores {
             Some(vm) => vm.power != Power::Stopped,
             None => snapshot.host.demand.running.contains(id),
         });
-        for (&id, &is_grown) in &plan.reclaimed.killed_first {
+        for (&id, &is_grown) in &plan.safeguards.killed_first {
             let Some(vm) = snapshot.vms.get(&id) else {
                 continue;
             };

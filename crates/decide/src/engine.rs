@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vm_autoscale_model::{Mib, Moment, Plan, Reason, Reclaimed, Resource, Settings, Snapshot};
+use vm_autoscale_model::{Mib, Moment, Plan, Reason, Resource, Settings, Snapshot};
 
 use crate::action::{self, Report};
 use crate::guest::learn::hold_methods_moved_by_hand;
@@ -11,8 +11,10 @@ use crate::node::full_node::{full_node, memory_capacity};
 use crate::node::gaps::gaps;
 use crate::node::grant::{self, Grant};
 use crate::node::growth::short_ranges;
-use crate::node::live_sizes::live_sizes;
+use crate::node::live_sizes::{live_guests, live_sizes, watched};
 use crate::node::memory::NodeMemory;
+use crate::node::safeguards::safeguards;
+use crate::node::upkeep::upkeep;
 use crate::node::{cpu_capacity, memory_rule, vcpus_for_memory};
 use crate::{gates, guest};
 
@@ -29,8 +31,11 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
         .as_ref()
         .map(NodeMemory::pressure)
         .unwrap_or_default();
+
+    // What was measured, what each guest needs, and what it may have.
     let proposals = guest::proposals(snapshot, learned, settings, pressure, now);
 
+    // What the node grants. Memory comes first, because the vCPUs of a guest can follow it.
     let mut grants = Vec::from_iter(proposals.into_iter().map(Grant::new));
     let (mut of_cpu, mut of_memory): (Vec<_>, Vec<_>) =
         (grants.iter_mut()).partition(|g| g.standing().resource == Resource::Cpu);
@@ -52,6 +57,7 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
         grant.test_before_unplugging();
     }
 
+    // What is done.
     for grant in &grants {
         action::remember(grant, learned, now);
     }
@@ -63,12 +69,19 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
         }
         changes.push(action.change);
     }
-    let reclaimed = live_sizes(
-        (&grants, &changes),
-        known,
+    let guests = live_guests(&grants, snapshot, gates::oldest_reading(settings), now);
+    let live = live_sizes(&guests, learned, now);
+    let watched = watched(&guests);
+    let safeguards = safeguards(&grants, &guests, &live, known, learned, now);
+    let is_running_out = known.is_some_and(|memory| memory.pressure().is_running_out);
+    let upkeep = upkeep(
+        &grants,
+        &guests,
+        &changes,
+        is_running_out,
         snapshot,
         learned,
-        (now, gates::oldest_reading(settings)),
+        now,
     );
     let report = Report::new(grants);
     Plan {
@@ -76,7 +89,11 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
         changes,
         recommended: report.recommended,
         urgent,
-        reclaimed: Reclaimed { gaps, ..reclaimed },
+        live,
+        watched,
+        gaps,
+        upkeep,
+        safeguards,
         by_hand,
         memory_committed: known.map_or(Mib::ZERO, |memory| memory.untouched.to_mib()),
         capacity,

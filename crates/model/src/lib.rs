@@ -31,6 +31,7 @@ mod ids;
 mod learned_state;
 mod ledger;
 mod limits;
+mod live_sizes;
 mod memory_account;
 mod memory_demand;
 mod method;
@@ -52,7 +53,6 @@ mod program;
 mod quantity;
 mod reading;
 mod reason;
-mod reclaimed;
 mod release_warning;
 pub mod report;
 mod resizing;
@@ -108,6 +108,7 @@ pub use ledger::{
     Budget, BudgetUse, Consumption, Hours, LedgerSettings, Period, PeriodConsumption, Price, Prices,
 };
 pub use limits::{Limits, vcpus_for_memory};
+pub use live_sizes::{FileUpdate, LiveSize, LiveSizes, MemoryTarget, Safeguards, SetBy, Upkeep};
 pub use memory_account::MemoryAccount;
 pub use memory_demand::{
     AutoBallooned, LastBoot, MakeRoomRequest, MemoryDemand, NextStart, RunPhase,
@@ -134,7 +135,6 @@ pub use program::{Argv, ProgramAnswer, ProgramQuestion, command_line};
 pub use quantity::{Cores, Mib, Percent, QuantityError, Ratio};
 pub use reading::{LONGEST_GAP, Reading, Source};
 pub use reason::{Reason, RecentNeed};
-pub use reclaimed::{FileUpdate, LiveSize, MemoryTarget, Reclaimed, SetBy};
 pub use release_warning::{ReleaseWarning, Released};
 pub use resizing::{GuestReach, LeftOut, Reach, SizesSet};
 pub use scaling_range::{Gap, ScalingRange};

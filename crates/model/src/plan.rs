@@ -1,6 +1,6 @@
 //! The result of a decision: the changes, and a verdict for every managed guest and resource.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -11,7 +11,8 @@ use crate::{
 };
 
 use super::{
-    KnownPeak, MemoryAccount, Missing, Outlook, ProgramQuestion, Reason, Reclaimed, SizeBound,
+    KnownPeak, LiveSizes, MemoryAccount, Missing, Outlook, ProgramQuestion, Reason, Safeguards,
+    SizeBound, Upkeep,
 };
 
 /// The changes and verdicts of one tick.
@@ -26,9 +27,21 @@ pub struct Plan {
     pub recommended: Vec<Change>,
     /// The scale-ups of guests that are under pressure. They can use the reserved slot.
     pub urgent: BTreeSet<(VmId, Resource)>,
-    /// The guests below their configured size.
+    /// The sizes that the agent sets without a command.
     #[serde(skip)]
-    pub reclaimed: Reclaimed,
+    pub live: LiveSizes,
+    /// The guests that can get more memory, and must therefore be read every second.
+    #[serde(skip)]
+    pub watched: BTreeSet<VmId>,
+    /// The containers that keep [a gap](crate::gap_above) between their size and their hard limit, each with its maximum.
+    #[serde(skip)]
+    pub gaps: BTreeMap<VmId, Mib>,
+    /// The work beside the changes.
+    #[serde(skip)]
+    pub upkeep: Upkeep,
+    /// The precautions for a time without the agent.
+    #[serde(skip)]
+    pub safeguards: Safeguards,
     /// The options that people changed by hand, with the time for which the agent keeps them. Each edit appears once.
     pub by_hand: Vec<HeldByHand>,
     /// The memory that guests of the node may use but do not occupy yet.

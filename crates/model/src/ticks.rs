@@ -87,7 +87,7 @@ impl Schedule {
             let is_busy = runner.is_reserved(change.vm) || runner.is_changing(change.vm);
             let may_wait = |live: &LiveSize| live.is_lasting && !change.grows();
             if let Some(live) = plan
-                .reclaimed
+                .live
                 .live_size(&change)
                 .filter(|live| !(is_busy && may_wait(live)))
             {

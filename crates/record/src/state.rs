@@ -318,7 +318,7 @@ impl VmState {
         let [cpu, memory] = verdicts else { return None };
         let view = snapshot.vms.get(&cpu.vm)?;
         let (vm, kind, at) = (view.id, view.kind(), snapshot.at);
-        let (limits, reclaimed) = (snapshot.limits.get(&vm), &plan.reclaimed);
+        let limits = snapshot.limits.get(&vm);
         let hints = snapshot.hints.iter().filter(|hint| hint.vm == vm);
         let mut memory = ResourceState::new(kind, memory, at, last(vm, Resource::Memory));
         if let Some(used) = view.memory.need.value().filter(|used| used.includes_cache) {
@@ -346,8 +346,8 @@ impl VmState {
                 .map(|account| account.last_boot(vm))
                 .unwrap_or_default(),
             auto_ballooning: view.memory.auto_ballooning().can_lower(),
-            memory_target: reclaimed.targets.get(&vm).cloned(),
-            configured_memory: (reclaimed.configured.get(&vm))
+            memory_target: plan.live.targets.get(&vm).cloned(),
+            configured_memory: (plan.live.configured.get(&vm))
                 .map(|size| view.memory.usable(*size)),
             windows: cpu.windows.clone(),
             hints: hints.cloned().collect(),

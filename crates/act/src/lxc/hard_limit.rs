@@ -29,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The containers with a gap.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Gaps {
-    /// See [`vm_autoscale_model::Reclaimed::gaps`].
+    /// See [`vm_autoscale_model::Plan::gaps`].
     planned: Arc<Mutex<BTreeMap<VmId, Mib>>>,
     /// The containers whose gap is not known to be closed. One that has opted out is in no snapshot.
     open: Arc<Mutex<BTreeSet<VmId>>>,
@@ -95,7 +95,8 @@ impl Executor {
     /// Gives the containers the hard limits of `plan`. A start, a migration or an admin can have left others. A paused agent only
     /// closes gaps. Does not wait.
     pub fn keep_hard_limits(&self, snapshot: &Snapshot, plan: &Plan) {
-        let (gaps, planned) = (&self.lxc.gaps, &plan.reclaimed.gaps);
+        let gaps = &self.lxc.gaps;
+        let planned = &plan.gaps;
         lock(&gaps.planned).clone_from(planned);
         let mut due = BTreeSet::new();
         for vm in snapshot.vms.values() {

@@ -12,7 +12,7 @@ use super::grant::Grant;
 use super::memory::NodeMemory;
 use crate::guest::live::check_growth;
 
-/// See [`vm_autoscale_model::Reclaimed::gaps`]. If the `node` is unknown, no gap opens and none closes for its sake.
+/// See [`vm_autoscale_model::Plan::gaps`]. If the `node` is unknown, no gap opens and none closes for its sake.
 pub(crate) fn gaps(
     grants: &[&mut Grant],
     mut node: Option<&mut NodeMemory>,

@@ -1,391 +1,95 @@
-//! What a plan says about the balloons and the memory limits of containers beside its changes: which guests are read every second,
-//! which shrinks must stop, and which files must follow.
-//!
-//! The agent sets these sizes without `qm` or `pct`. Reclaimed memory leaves no trace in the file. A VM with a ceiling gets a lasting size,
-//! such as one above the configured size or one of `shrink: always`, written there as soon as nothing blocks a command. The file of a
-//! container gets its size with each scale-up, so it lags only if it could not be written then.
+//! Where the balloons and the memory limits of containers stand, and which guests are read every second.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use vm_autoscale_model::{
-    Change, FileUpdate, GuestKind, Hold, LiveSize, Method, Mib, Moment, Reason, Reclaimed,
-    Resource, SetBy, Size, Snapshot, VirtioMem, VirtioMemStep, VmView,
-};
+use vm_autoscale_model::{LiveSizes, Mib, Moment, Resource, Size, Snapshot, VmId, VmView};
 
 use super::grant::Grant;
-use super::memory::NodeMemory;
-use crate::gates;
-use crate::guest::absence::is_killed_first;
-use crate::guest::allowance::Step;
-use crate::guest::live::{check_growth, known_configured_size, memory_method, needs_more};
+use crate::guest::live::{known_configured_size, memory_method};
 use crate::guest::methods::{UsableMethod, usable_method};
-use crate::learned::virtio_mem::Circumstances;
-use crate::learned::{Learned, ResourceLearned, has_ceiling, size_at_start, size_for_file};
-use crate::tuning::TUNING;
+use crate::learned::Learned;
 
-/// The part of the plan for the guests with these `grants` and `changes`. `node` is `None` if its memory is unknown.
-pub(crate) fn live_sizes(
-    (grants, changes): (&[Grant], &[Change]),
-    node: Option<&NodeMemory>,
-    snapshot: &Snapshot,
-    learned: &mut Learned,
-    (now, oldest): (Moment, Duration),
-) -> Reclaimed {
-    let mut all = Reclaimed::default();
-    let is_node_running_out = node.is_some_and(|node| node.pressure().is_running_out);
+/// A guest that has a method for its memory.
+pub(crate) struct LiveGuest<'a> {
+    pub(super) vm: &'a VmView,
+    pub(super) grant: &'a Grant,
+    /// Its balloon or memory limit, if that can move now.
+    pub(super) method: Option<UsableMethod>,
+    /// See [`known_configured_size`].
+    pub(super) configured: Option<Size>,
+}
+
+pub(crate) fn live_guests<'a>(
+    grants: &'a [Grant],
+    snapshot: &'a Snapshot,
+    oldest: Duration,
+    now: Moment,
+) -> Vec<LiveGuest<'a>> {
     let has_method =
         |g: &&Grant| g.standing().resource == Resource::Memory && g.allowed().method.is_some();
-    for grant in grants.iter().filter(has_method) {
-        let Some(vm) = snapshot.vms.get(&grant.standing().vm) else {
-            continue;
-        };
-        let state = learned.state(vm.id, Resource::Memory);
-        let more = grant.allocation_delta().max(Size::ZERO);
-        all.killed_first
-            .extend(is_killed_first(vm, &state.balloon, more, now).map(|it| (vm.id, it)));
-        all.targets
-            .extend(state.balloon.shown(vm).map(|target| (vm.id, target)));
-        if let Some(size) = vm.memory.balloon.actual.get()
-            && state.balloon.distance_to_target(vm, now) != Size::ZERO
-        {
-            all.moving.insert(vm.id, size);
-        }
-        let Ok(method) = usable_method(vm, memory_method(vm), now, oldest) else {
-            continue;
-        };
-        all.outdated_shrinks
-            .extend(size_before_edit(vm, &method, state));
-        let Some(configured) = known_configured_size(vm, &method, snapshot) else {
-            continue;
-        };
-        let guest = Guest {
+    let guest = |grant: &'a Grant| {
+        let vm = snapshot.vms.get(&grant.standing().vm)?;
+        let method = usable_method(vm, memory_method(vm), now, oldest).ok();
+        let configured = method
+            .as_ref()
+            .and_then(|it| known_configured_size(vm, it, snapshot));
+        Some(LiveGuest {
             vm,
+            grant,
             method,
             configured,
-            grant,
-            state,
-        };
-        if guest.method.grows_to(configured) {
-            all.configured.insert(vm.id, guest.position(configured));
-        }
-        if guest.can_grow() {
-            all.watched.insert(vm.id);
-        }
-        all.outdated_shrinks
-            .extend(guest.outdated_shrink(is_node_running_out, now));
-        all.outdated_shrinks.extend(guest.size_without_balloon(now));
-
-        let own = Vec::from_iter(changes.iter().filter(|change| change.vm == vm.id));
-        if let Some(taken) = guest.taken_size(now).filter(|_| own.is_empty()) {
-            all.outdated_shrinks.push(taken);
-            if state.balloon.rested(now) >= TUNING.repeats_target {
-                let balloon = &mut learned.state_mut(vm.id, Resource::Memory).balloon;
-                balloon.record_taken_size(taken.size);
-            }
-            continue;
-        }
-        let is_edited = learned
-            .manual_edit_hold(vm.id, Resource::Memory, now, |_| true)
-            .is_some();
-        let update = if vm.memory.auto_ballooning().can_raise() {
-            // pvestatd sets a new target every ten seconds.
-            let is_live = own.iter().all(|change| change.method.moves_balloon())
-                && grant.allowed().method.is_some_and(Method::moves_balloon);
-            let is_moved = (!own.is_empty() || state.balloon.set_by() == SetBy::Agent)
-                && !guest.only_plugs(&own)
-                || guest.awaits_shares();
-            (is_live && is_moved && !is_edited).then(|| guest.end_of_auto_ballooning())
-        } else {
-            guest
-                .file_update()
-                .filter(|_| own.is_empty() && state.balloon.is_settled(vm, is_edited, now))
-        };
-        let Some(update) = update
-            .filter(|_| vm.running_changes.is_empty() && gates::blocked(vm, snapshot).is_none())
-        else {
-            continue;
-        };
-        let written = match update {
-            FileUpdate::Size(_, size) => size,
-            FileUpdate::RestoreBalloon => vm
-                .configured_options
-                .balloon
-                .unwrap_or(vm.memory.configured),
-            FileUpdate::DeleteMinimum => vm.memory.configured,
-            FileUpdate::StopAutoBallooning | FileUpdate::RestoreVcpus => size_at_start(vm),
-        };
-        learned
-            .state_mut(vm.id, Resource::Memory)
-            .balloon
-            .record_file_update(written);
-        all.file_updates.push((vm.id, update));
-    }
-    for grant in grants.iter().filter(has_method) {
-        let vm = snapshot.vms.get(&grant.standing().vm);
-        if let Some(vm) = vm.filter(|vm| vm.memory.virtio_mem.is_some()) {
-            let may_grow = grant.standing().may_plug && check_growth(vm, snapshot).is_ok();
-            let state = learned.state_mut(vm.id, Resource::Memory);
-            let least = grant.offer().least_size.map_or(Size::INFINITE, Size::from);
-            let circumstances = Circumstances {
-                may_grow,
-                fits_memory: least <= vm.memory.configured.into() && !grant.measured().rises,
-                rested: state.balloon.rested(now),
-            };
-            let step = state.virtio_mem.next_step(vm, circumstances, now);
-            if let Some(VirtioMemStep::Request {
-                to: VirtioMem::REST,
-                ..
-            }) = step
-            {
-                learned.forget_failed_shrinks(vm.id, Method::VirtioMem);
-            }
-            all.virtio_mem.extend(step.map(|step| (vm.id, step)));
-        }
-    }
-    let stopped = grants.iter().filter(|g| g.allowed().vcpus.are_restored);
-    all.file_updates
-        .extend(stopped.map(|g| (g.standing().vm, FileUpdate::RestoreVcpus)));
-    let spare = node.map_or(Size::ZERO, |node| node.spare_without_growth(grants));
-    let mut at_stop = returns_at_stop(grants, spare);
-    at_stop.retain(|change| all.live_size(change).is_some_and(|live| !live.is_lasting));
-    at_stop.extend(grants.iter().filter_map(shrink_at_stop));
-    Reclaimed { at_stop, ..all }
+        })
+    };
+    grants.iter().filter(has_method).filter_map(guest).collect()
 }
 
-/// The size that a VM gets back at once, because an edit is about to leave it less than it needs. Proxmox VE applies a lower `balloon` to
-/// the running guest only under `shares: 0` (QemuServer.pm: vmconfig_hotplug_pending), so this counts if vm-autoscale has set that.
-fn size_before_edit(
-    vm: &VmView,
-    method: &UsableMethod,
-    state: &ResourceLearned,
-) -> Option<LiveSize> {
-    let (size, lowered) = state.balloon.lowered_by_others(vm)?;
-    let configured = &vm.configured_options;
-    let is_ours = vm.memory.balloon.shares == Some(0)
-        && (configured.shares != Some(0) || configured.before_prepare.has_set_shares);
-    // A release has checked the need before it lowers a balloon.
-    let is_released = matches!(vm.hold, Some(Hold::Release { .. }));
-    (is_ours && !is_released && needs_more(vm, method, lowered.into(), 0.5)).then_some(LiveSize {
-        vm: vm.id,
-        method: method.method,
-        size,
-        is_lasting: false,
-        moving_at: None,
-    })
-}
-
-/// A guest whose balloon or memory limit can move.
-struct Guest<'a> {
-    vm: &'a VmView,
-    method: UsableMethod,
-    configured: Size,
-    grant: &'a Grant,
-    state: &'a ResourceLearned,
-}
-
-impl Guest<'_> {
-    fn position(&self, size: Size) -> Mib {
-        self.method.position_for(size).to_mib()
+impl LiveGuest<'_> {
+    /// The position of the method at the configured size, if the guest has less.
+    fn position_to_return_to(&self) -> Option<Mib> {
+        let method = self.method.as_ref()?;
+        let configured = self.configured?;
+        method
+            .grows_to(configured)
+            .then(|| method.position_for(configured).to_mib())
     }
 
     /// Whether the agent would give the guest more memory for a rise.
     fn can_grow(&self) -> bool {
-        let maximum = self
-            .grant
-            .allowed()
-            .max
-            .map_or(Size::ZERO, Size::from)
-            .min(self.method.ceiling);
-        self.method.grows_to(self.configured)
-            || self.grant.standing().is_automatic && self.method.grows_to(maximum)
-    }
-
-    /// The size at which a running shrink must stop, because the guest has come to need the rest. On a node that is running out of
-    /// memory, it goes on to the configured size.
-    fn outdated_shrink(&self, is_node_running_out: bool, now: Moment) -> Option<LiveSize> {
-        let vm = self.vm;
-        let (_, target) = self.state.balloon.size_and_target(vm, now)?;
-        let current = self.position(self.method.allocation);
-        let is_agents =
-            !vm.running_changes.is_empty() || self.state.balloon.set_by() == SetBy::Agent;
-        let size = if is_agents && !is_node_running_out {
-            current
-        } else {
-            current.min(self.position(self.configured))
+        let (Some(method), Some(configured)) = (&self.method, self.configured) else {
+            return false;
         };
-        let is_outdated = target < size.into()
-            && needs_more(vm, &self.method, target - self.state.rise.lead(), 0.5);
-        let stops = (is_agents || self.state.balloon.is_agents(vm))
-            && is_outdated
-            && self.grant.step.is_none();
-        stops.then_some(LiveSize {
-            vm: vm.id,
-            method: self.method.method,
-            size,
-            is_lasting: false,
-            moving_at: None,
-        })
-    }
-
-    /// Whether the balloon is empty, and stays so with these `changes` by virtio-mem. pvestatd cannot undo them by raising it.
-    fn only_plugs(&self, changes: &[&Change]) -> bool {
-        let memory = &self.vm.memory;
-        memory.virtio_mem.is_some()
-            && !memory.auto_ballooning().can_lower()
-            && memory.is_balloon_empty()
-            && changes
-                .iter()
-                .all(|change| change.to.value() >= memory.configured.as_f64())
-    }
-
-    /// Whether only auto-ballooning keeps the agent from testing or using virtio-mem.
-    fn awaits_shares(&self) -> bool {
-        self.grant.standing().may_plug && self.vm.memory.auto_ballooning().can_lower()
-    }
-
-    /// The update that takes the balloon away from pvestatd.
-    fn end_of_auto_ballooning(&self) -> FileUpdate {
-        let vm = self.vm;
-        let is_pending = vm.pending.iter().any(|option| option == "balloon");
-        if vm.configured_options.auto_ballooning().can_lower() && !is_pending {
-            FileUpdate::DeleteMinimum
-        } else {
-            FileUpdate::StopAutoBallooning
-        }
-    }
-
-    /// The size of a grown VM whose balloon somebody else has inflated. Setting that size again empties the balloon, and unplugs as much.
-    fn size_without_balloon(&self, now: Moment) -> Option<LiveSize> {
-        let (vm, memory) = (self.vm, &self.vm.memory);
-        let has_both = memory.plugged_growth() > Mib::ZERO && !memory.is_balloon_empty();
-        let is_at_rest =
-            vm.running_changes.is_empty() && self.state.balloon.rested(now) >= TUNING.at_rest;
-        (has_both && is_at_rest && self.grant.step.is_none()).then(|| LiveSize {
-            vm: vm.id,
-            method: self.method.method,
-            size: self.method.position.to_mib(),
-            is_lasting: false,
-            moving_at: None,
-        })
-    }
-
-    /// The size that a VM has taken with `deflate-on-oom` after it has opted out. No scale-up raises the target that far, and nothing
-    /// would return the memory once the driver had gone back to the old target.
-    fn taken_size(&self, now: Moment) -> Option<LiveSize> {
-        let (vm, balloon) = (self.vm, &self.state.balloon);
-        balloon.outgrown_target(vm)?;
-        // A reboot also empties the balloon. The guest then sends no statistics, and the old target still counts.
-        self.grant.allowed().wanted?;
-        let (size, target) = balloon.size_and_target(vm, now)?;
-        let is_at_rest = size == target && balloon.rested(now) >= TUNING.at_rest * 2;
-        (self.grant.standing().has_opted_out && is_at_rest).then(|| LiveSize {
-            vm: vm.id,
-            method: self.method.method,
-            size: self.method.position.to_mib(),
-            is_lasting: false,
-            moving_at: None,
-        })
-    }
-
-    /// The update that writes the guest's lasting size to its file, if the file has another one.
-    fn file_update(&self) -> Option<FileUpdate> {
-        let Self {
-            vm, method, grant, ..
-        } = self;
-        let memory = &vm.memory;
-        let options = &vm.configured_options;
-        let size = size_for_file(vm, method.position.to_mib());
-        let in_file = size_at_start(vm).min(size_for_file(vm, size_at_start(vm)));
-        let present = FileUpdate::Size(method.method, size);
-        let is_within = method.allocation - memory.plugged_growth().into() <= self.configured;
-        // DIMMs add to the size of a VM without a change of its balloon.
-        let has_own_ceiling = vm.kind() == GuestKind::Lxc || memory.configured == options.memory;
-        let is_unknown = self.state.balloon.set_by() == SetBy::Unknown
-            && has_own_ceiling
-            && grant.standing().is_automatic;
-        let is_lasting = self.state.balloon.is_lasting();
-        let may_rise = is_within || is_lasting || is_unknown;
-        if vm.kind() == GuestKind::Lxc {
-            // A pending `memory` is the admin's size for the next start.
-            let is_pending = vm.pending.iter().any(|option| option == "memory");
-            return (in_file < size && may_rise && !is_pending).then_some(present);
-        }
-        // A guest has all its memory until its balloon driver runs, which also sends the statistics.
-        grant.allowed().wanted?;
-        let rests_at_configured = grant
-            .offer()
-            .resting_size
-            .is_some_and(|size| size + method.grain() > self.configured);
-        let is_pending =
-            |option: &String| ["memory", "balloon", "shares"].contains(&option.as_str());
-        let has_pending = vm.pending.iter().any(is_pending);
-        if !has_ceiling(vm) && (has_own_ceiling || method.position < options.memory.into()) {
-            // Under `shares: 0`, a copy of the VM would stay at this `balloon`.
-            let boots_small = in_file < options.memory.min(memory.configured);
-            if !boots_small || has_pending {
-                return None;
-            }
-            return Some(if options.auto_ballooning().can_lower() {
-                FileUpdate::DeleteMinimum
-            } else {
-                FileUpdate::RestoreBalloon
-            });
-        }
-        if is_within && rests_at_configured && has_own_ceiling {
-            let is_restored = memory.balloon.configured == options.balloon;
-            if grant.standing().is_automatic && !has_pending {
-                return (!is_restored).then_some(FileUpdate::RestoreBalloon);
-            }
-            if is_restored || in_file <= size {
-                return None;
-            }
-        }
-        // QEMU rounds to pages. Proxmox VE refuses a balloon above a pending `memory`.
-        let differs = if in_file < size {
-            may_rise && in_file + Mib(1) < size
-        } else {
-            (is_lasting
-                || method.allocation >= self.configured && memory.balloon.configured.is_some())
-                && size + Mib(1) < in_file
-        };
-        (differs && memory.balloon.most.is_none_or(|most| size <= most)).then_some(present)
+        let max = self.grant.allowed().max.map_or(Size::ZERO, Size::from);
+        let is_below_max = method.grows_to(max.min(method.ceiling));
+        method.grows_to(configured) || (is_below_max && self.grant.standing().is_automatic)
     }
 }
 
-/// The change that takes back the unused growth of a guest before the agent stops.
-fn shrink_at_stop(grant: &Grant) -> Option<Change> {
-    let step = grant.offer().without_unused_growth.as_ref()?;
-    (grant.allocation_delta() <= Size::ZERO).then(|| grant.change(step, Reason::UnusedGrowth))
+pub(crate) fn live_sizes(guests: &[LiveGuest<'_>], learned: &Learned, now: Moment) -> LiveSizes {
+    let mut sizes = LiveSizes::default();
+    for guest in guests {
+        let vm = guest.vm;
+        let balloon = &learned.state(vm.id, Resource::Memory).balloon;
+        if let Some(target) = balloon.shown(vm) {
+            sizes.targets.insert(vm.id, target);
+        }
+        if let Some(size) = vm.memory.balloon.actual.get()
+            && balloon.distance_to_target(vm, now) != Size::ZERO
+        {
+            sizes.moving.insert(vm.id, size);
+        }
+        if let Some(position) = guest.position_to_return_to() {
+            sizes.configured.insert(vm.id, position);
+        }
+    }
+    sizes
 }
 
-/// Divides all `spare` memory among the guests below their configured size. A free buffer is useless once the agent has
-/// stopped. Growth counts as spare, because the node's OOM killer ends a grown guest first.
-fn returns_at_stop(grants: &[Grant], spare: Size) -> Vec<Change> {
-    let reduced = grants.iter().filter(|g| {
-        g.standing().resource == Resource::Memory && g.allocation_delta() <= Size::ZERO
-    });
-    let reduced = reduced.filter_map(|g| {
-        let adjustment = g.adjustment()?;
-        Some((
-            g,
-            &adjustment.method,
-            adjustment.grows_to? - adjustment.method.allocation,
-        ))
-    });
-    let lacking: Size = reduced.clone().map(|(.., lacks)| lacks).sum();
-    let change = |(grant, method, lacks): (&Grant, &UsableMethod, Size)| {
-        let to = if spare < lacking {
-            method
-                .valid_sizes
-                .stop_at_most(method.allocation + lacks * (spare / lacking).max(0.0))
-        } else {
-            method.allocation + lacks
-        };
-        let original = method.amount(method.allocation + lacks);
-        let step = Step::new(method.clone(), to);
-        method
-            .grows_to(to)
-            .then(|| grant.change(&step, Reason::GetsBack { original }))
-    };
-    reduced.filter_map(change).collect()
+/// See [`vm_autoscale_model::Plan::watched`].
+pub(crate) fn watched(guests: &[LiveGuest<'_>]) -> BTreeSet<VmId> {
+    guests
+        .iter()
+        .filter(|it| it.can_grow())
+        .map(|it| it.vm.id)
+        .collect()
 }

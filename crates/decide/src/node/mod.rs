@@ -1,6 +1,7 @@
 //! The fourth stage of a decision, [`grant`]: divides the node's CPU and memory among the proposals of its guests.
 //!
 //! [`memory`] is the account of the node's memory, and [`memory_rule`] divides it. [`cpu_capacity`] does both for CPU.
+//! [`live_sizes`], [`upkeep`], [`safeguards`] and [`gaps`] add the parts of the plan that are no changes.
 
 mod balance;
 mod capacity;
@@ -16,5 +17,7 @@ pub(crate) mod memory;
 pub(crate) mod memory_rule;
 pub(crate) mod overcommit;
 pub(crate) mod request;
+pub(crate) mod safeguards;
 mod surplus;
+pub(crate) mod upkeep;
 pub(crate) mod vcpus_for_memory;

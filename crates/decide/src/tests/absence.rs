@@ -17,14 +17,14 @@ fn pause(harness: &mut Harness) {
 }
 
 fn is_killed_first(harness: &mut Harness) -> bool {
-    harness.tick().reclaimed.killed_first[&101.try_into().unwrap()]
+    harness.tick().safeguards.killed_first[&101.try_into().unwrap()]
 }
 
 #[test]
 fn a_pause_and_a_stop_take_back_the_growth_that_a_guest_does_not_use() {
     for (need, keeps) in [(1024, 4096), (6000, 6912)] {
         let mut harness = grown(need);
-        let at_stop = harness.tick().reclaimed.at_stop;
+        let at_stop = harness.tick().safeguards.at_stop;
         pause(&mut harness);
         let changes = run(&mut harness, 101, steady(need, 600));
         assert_eq!(changes, at_stop);

@@ -17,7 +17,7 @@ fn view(harness: &mut Harness) -> &mut ContainerView {
 }
 
 fn has_gap(mut harness: Harness) -> bool {
-    Vec::from_iter(harness.tick().reclaimed.gaps.into_values()) == [Mib::gib(32)]
+    Vec::from_iter(harness.tick().gaps.into_values()) == [Mib::gib(32)]
 }
 
 #[test]

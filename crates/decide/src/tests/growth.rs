@@ -175,7 +175,7 @@ fn a_stop_returns_all_memory_that_was_taken_for_growth() {
     assert!(rise(&mut node, 0, 13 * GIB));
     node.run(2);
     assert!(node.sizes()[1..] != [16 * GIB, 24 * GIB]);
-    for change in node.step().reclaimed.at_stop {
+    for change in node.step().safeguards.at_stop {
         node.harness.apply(&change);
     }
     assert_eq!(node.sizes()[1..], [16 * GIB, 24 * GIB]);

@@ -265,7 +265,7 @@ fn no_plan_leaves_the_limits_or_the_budget() {
                     };
                     prop_assert!(others.is_empty() || others.iter().any(could_take), "{change:?}");
                 }
-                prop_assert!(vm.lock.is_none() || plan.reclaimed.live_size(change).is_some());
+                prop_assert!(vm.lock.is_none() || plan.live.live_size(change).is_some());
                 prop_assert!(vm.power == Power::Running && vm.owner == before.node);
             }
             let (cores, mib) = capacity(&before, &harness.settings.host);

@@ -20,7 +20,7 @@ fn wait(harness: &mut Harness, seconds: u64) {
 
 fn returned(harness: &mut Harness) -> Option<LiveSize> {
     let plan = harness.tick();
-    (plan.changes.iter()).find_map(|change| plan.reclaimed.live_size(change))
+    (plan.changes.iter()).find_map(|change| plan.live.live_size(change))
 }
 
 /// Reports the end of a change of the balloon, which only QEMU gets.
@@ -116,10 +116,7 @@ fn only_a_pause_stops_returning_memory() {
     let mut harness = reclaimed(3900);
     harness.snapshot.cluster.pause = Some(Pause::new("root", NOW, "", false));
     let plan = harness.tick();
-    assert_eq!(
-        (plan.changes.len(), plan.reclaimed.configured.len()),
-        (0, 1)
-    );
+    assert_eq!((plan.changes.len(), plan.live.configured.len()), (0, 1));
 }
 
 #[test]
@@ -138,7 +135,7 @@ fn a_balloon_that_pvestatd_has_filled_is_returned_and_only_then_taken_over() {
     let balloon = &mut harness.vm(101).memory.balloon;
     (balloon.shares, balloon.configured) = (None, Some(Mib(1024)));
     for _ in 0..3 {
-        assert_eq!(harness.tick().reclaimed.file_updates, []);
+        assert_eq!(harness.tick().upkeep.file_updates, []);
         wait(&mut harness, 40);
     }
 
@@ -151,7 +148,7 @@ fn a_balloon_that_pvestatd_has_filled_is_returned_and_only_then_taken_over() {
     harness.tick();
     wait(&mut harness, 3);
     assert_eq!(
-        harness.tick().reclaimed.file_updates,
+        harness.tick().upkeep.file_updates,
         [(live.vm, FileUpdate::StopAutoBallooning)]
     );
 }
@@ -185,7 +182,7 @@ fn a_slow_shrink_is_stopped_when_the_need_passes_its_target() {
     for (need, keeps) in [(2000, None), (3000, Some(Mib(4096)))] {
         let mut harness = reclaimed(need);
         running(&mut harness, 4096, 3072);
-        let outdated = harness.tick().reclaimed.outdated_shrinks;
+        let outdated = harness.tick().upkeep.outdated_shrinks;
         assert_eq!(outdated.first().map(|it| it.size), keeps);
     }
 }
@@ -207,7 +204,7 @@ fn an_edit_below_the_need_is_undone_at_once_if_our_shares_have_applied_it() {
         wait(&mut harness, 1);
         harness.vm(101).memory.balloon.configured = Some(Mib(in_file));
         harness.vm(101).memory.balloon.actual = known(&harness, actual);
-        let raised = harness.tick().reclaimed.outdated_shrinks;
+        let raised = harness.tick().upkeep.outdated_shrinks;
         assert_eq!(raised.first().map(|it| it.size), keeps, "{need} {in_file}");
     }
 }
@@ -232,7 +229,7 @@ fn a_vm_without_a_ceiling_never_keeps_a_balloon_with_which_a_copy_would_boot_sma
         harness.vm(101).memory.balloon.configured = in_file;
         harness.tick();
         wait(&mut harness, 30);
-        let updates = harness.tick().reclaimed.file_updates;
+        let updates = harness.tick().upkeep.file_updates;
         assert_eq!(
             updates.first().map(|(_, update)| *update),
             update,
@@ -246,7 +243,7 @@ fn the_file_gets_a_lasting_size_when_nothing_blocks_it() {
     let unrecorded = |harness: &mut Harness| {
         harness
             .tick()
-            .reclaimed
+            .upkeep
             .file_updates
             .first()
             .map(|(_, update)| *update)
@@ -395,7 +392,7 @@ fn updates_file_of_container(needs: &[u64], pressure: bool) -> bool {
         let need = memory_need(*need).value().cloned().unwrap();
         let need = MemoryNeed { pressure, ..need };
         harness.vm(101).memory.need = Reading::known(need, harness.snapshot.at, Source::Cgroup);
-        updates = !harness.tick().reclaimed.file_updates.is_empty();
+        updates = !harness.tick().upkeep.file_updates.is_empty();
     }
     updates
 }
@@ -422,7 +419,7 @@ fn the_target_of_an_opted_out_vm_follows_a_deflation_but_not_a_reboot() {
         harness.vm(101).memory.touched = known(&harness, keeps.map_or(4096, |size| size.0));
         let mut after = |seconds| {
             wait(&mut harness, seconds);
-            let raised = harness.tick().reclaimed.outdated_shrinks;
+            let raised = harness.tick().upkeep.outdated_shrinks;
             raised.first().map(|it| it.size)
         };
         assert_eq!([after(5), after(15)], [None, keeps], "{has}");

@@ -63,7 +63,12 @@ fn decision(after: Duration, cpu: Option<f64>, memory: Option<f64>) -> (Snapshot
         }
     };
     let plan = Plan {
-        reclaimed: Default::default(),
+        live: Default::default(),
+        watched: Default::default(),
+        gaps: Default::default(),
+        upkeep: Default::default(),
+        safeguards: Default::default(),
+
         recommended: Vec::new(),
         full: None,
         memory_committed: Mib::ZERO,

@@ -64,7 +64,12 @@ impl Life {
             self.snapshot = later(self.snapshot.clone(), TICK);
             each(self);
             let plan = Plan {
-                reclaimed: Default::default(),
+                live: Default::default(),
+                watched: Default::default(),
+                gaps: Default::default(),
+                upkeep: Default::default(),
+                safeguards: Default::default(),
+
                 recommended: Vec::new(),
                 at: self.snapshot.at,
                 changes: Vec::new(),

@@ -8,7 +8,7 @@ use vm_autoscale_cluster::{
 use vm_autoscale_model::ticks::{Runner, VirtualSlots};
 use vm_autoscale_model::{
     Amount, ByHand, Change, ChangeResult, ContainerLimits, Cores, FileUpdate, LiveSize, Method,
-    Mib, Outcome, OutcomeCause, Reading, Reason, Reclaimed, RunningChange, Snapshot, Source,
+    Mib, Outcome, OutcomeCause, Plan, Reading, Reason, RunningChange, Snapshot, Source, Upkeep,
     VirtioMemStep, VmId, VmName,
 };
 
@@ -83,7 +83,7 @@ pub(super) struct Executor {
     checked: BTreeMap<u32, String>,
     /// The second of each guest's last failure to write returned memory.
     unrecorded: BTreeMap<VmId, u32>,
-    /// See [`Reclaimed::gaps`].
+    /// See [`Plan::gaps`].
     gaps: BTreeMap<VmId, Mib>,
     /// The containers whose hard limit the agent has looked after, with their configured sizes.
     containers: BTreeMap<VmId, Mib>,
@@ -154,12 +154,12 @@ impl Executor {
     }
 
     /// Stops the shrinks that are outdated, and begins to write returned memory to the files.
-    pub(super) fn follow_reclaimed(&mut self, reclaimed: &Reclaimed, world: &mut World<'_>) {
-        for keeps in &reclaimed.outdated_shrinks {
+    pub(super) fn keep_up(&mut self, upkeep: &Upkeep, world: &mut World<'_>) {
+        for keeps in &upkeep.outdated_shrinks {
             self.overtake(*keeps);
             raise(world, keeps.vm, keeps.size.0 as i64);
         }
-        for &(vm, step) in &reclaimed.virtio_mem {
+        for &(vm, step) in &upkeep.virtio_mem {
             let may_visit = !world.has(Trouble::Pause);
             let qemu = world.vm_mut(vm.get()).qemu.as_mut();
             match (qemu.and_then(|qemu| qemu.virtio_mem.as_mut()), step) {
@@ -174,7 +174,7 @@ impl Executor {
         }
         let now = self.now;
         self.unrecorded.retain(|_, at| now - *at < RECORDS_AGAIN);
-        for &(vm, update) in &reclaimed.file_updates {
+        for &(vm, update) in &upkeep.file_updates {
             let (method, size) = match update {
                 // The file has only the part of the balloon.
                 FileUpdate::Size(Method::VirtioMem, size) => (Method::Balloon, size),
@@ -200,8 +200,8 @@ impl Executor {
     }
 
     /// Takes the configured sizes and the gaps of a decision.
-    pub(super) fn plan_hard_limits(&mut self, snapshot: &Snapshot, reclaimed: &Reclaimed) {
-        self.gaps.clone_from(&reclaimed.gaps);
+    pub(super) fn plan_hard_limits(&mut self, snapshot: &Snapshot, plan: &Plan) {
+        self.gaps.clone_from(&plan.gaps);
         // A container that has opted out only loses its gap.
         self.containers
             .values_mut()

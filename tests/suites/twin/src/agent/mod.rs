@@ -410,9 +410,7 @@ impl Agent {
         }
         let snapshot = readings.assemble(findings);
         let mut plan = plan(&snapshot, &mut self.learned, &self.settings, snapshot.at);
-        process
-            .executor
-            .plan_hard_limits(&snapshot, &plan.reclaimed);
+        process.executor.plan_hard_limits(&snapshot, &plan);
         process.account = Some((now, plan.account.clone().map_err(|why| why.to_string())));
         process
             .schedule
@@ -423,18 +421,18 @@ impl Agent {
         process
             .schedule
             .record_tick(span(now), self.settings.check_interval);
-        process.executor.follow_reclaimed(&plan.reclaimed, world);
-        let with_size = |change: &Change| Some((change.clone(), plan.reclaimed.live_size(change)?));
+        process.executor.keep_up(&plan.upkeep, world);
+        let with_size = |change: &Change| Some((change.clone(), plan.live.live_size(change)?));
         process.at_stop = plan
-            .reclaimed
+            .safeguards
             .at_stop
             .iter()
             .filter_map(with_size)
             .collect();
-        for (vm, is_first) in &plan.reclaimed.killed_first {
+        for (vm, is_first) in &plan.safeguards.killed_first {
             world.vm_mut(vm.get()).oom_score = if *is_first { RAISED_OOM_SCORE } else { 0 };
         }
-        process.observer.watch_closely(&plan.reclaimed, world);
+        process.observer.watch_closely(&plan, world);
         process.check_next_starts(world, &self.settings);
         process.check_conflicts(world);
         for id in process.due_preparations(world, &self.settings) {

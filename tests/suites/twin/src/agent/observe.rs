@@ -14,8 +14,8 @@ use vm_autoscale_model::ticks::{
 };
 use vm_autoscale_model::{
     Capabilities, Cores, CpuSample, CpuUsage, HostView, Limits, MemoryDemand, MemoryNeed, Mib,
-    Moment, Power, Reading, Reclaimed, RunPhase, RunningChange, Selection, Settings, Source,
-    Unselected, VmId, VmView,
+    Moment, Plan, Power, Reading, RunPhase, RunningChange, Selection, Settings, Source, Unselected,
+    VmId, VmView,
 };
 use vm_autoscale_observe::guest::{self, GuestSystem, StatsTracker};
 use vm_autoscale_observe::{DaemonInputs, Readings, VmReadings};
@@ -84,9 +84,9 @@ impl Observer {
     }
 
     /// Reads the VMs that can grow every second from now on.
-    pub(super) fn watch_closely(&mut self, reclaimed: &Reclaimed, world: &mut World<'_>) {
+    pub(super) fn watch_closely(&mut self, plan: &Plan, world: &mut World<'_>) {
         for (id, watch) in &mut self.watches {
-            watch.can_grow = reclaimed.watched.contains(&vm_id(*id));
+            watch.can_grow = plan.watched.contains(&vm_id(*id));
             if let Some(qemu) = &mut world.vm_mut(*id).qemu {
                 qemu.polls_every = if watch.can_grow { 1 } else { 2 };
             }

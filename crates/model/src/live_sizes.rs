@@ -1,6 +1,6 @@
 //! The memory that the agent takes from a running guest and gives to it without `qm` or `pct`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -9,23 +9,29 @@ use crate::{Amount, Change, Method, Mib, Reason, VirtioMemStep, VmId};
 
 /// The balloons of the node's VMs and the memory limits of its containers at one tick.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Reclaimed {
+pub struct LiveSizes {
     /// The guests below their configured size, each with the position of its balloon or memory limit at that size.
     pub configured: BTreeMap<VmId, Mib>,
-    /// The guests that can get more memory, and must therefore be read every second.
-    pub watched: BTreeSet<VmId>,
-    /// The containers that keep [a gap](crate::gap_above) between their size and their hard limit, each with its maximum.
-    pub gaps: BTreeMap<VmId, Mib>,
     /// The target of each running guest.
     pub targets: BTreeMap<VmId, MemoryTarget>,
     /// The present size of each balloon that is still on its way to the target from which a scale-up starts.
     pub moving: BTreeMap<VmId, Mib>,
+}
+
+/// The work of one tick beside its changes, which keeps files, balloons and devices in line with the sizes.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Upkeep {
     /// The values that the configuration files lack, and can get now.
     pub file_updates: Vec<(VmId, FileUpdate)>,
     /// The balloons that would take memory which the guest has come to need, each with the size that it keeps.
     pub outdated_shrinks: Vec<LiveSize>,
-    /// The work on virtio-mem devices beside the changes.
+    /// The tests and repairs of virtio-mem devices.
     pub virtio_mem: Vec<(VmId, VirtioMemStep)>,
+}
+
+/// What protects the configured sizes while the agent cannot act.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Safeguards {
     /// For each running guest of a known size, whether the OOM killer of the node is to end it before the others.
     pub killed_first: BTreeMap<VmId, bool>,
     /// The changes that take back unused growth, and return as much reclaimed memory as the node has, if the agent stops now.
@@ -98,7 +104,7 @@ impl FileUpdate {
     }
 }
 
-impl Reclaimed {
+impl LiveSizes {
     /// The size that `change` sets without a command: each move of a balloon, and each scale-up of a container's memory.
     /// The shrink of a container is watched, and needs `pct`.
     pub fn live_size(&self, change: &Change) -> Option<LiveSize> {
@@ -120,7 +126,11 @@ impl Reclaimed {
             method,
             size,
             is_lasting,
-            moving_at: self.moving.get(&vm).copied().filter(|_| change.grows()),
+            moving_at: if change.grows() {
+                self.moving.get(&vm).copied()
+            } else {
+                None
+            },
         })
     }
 }
