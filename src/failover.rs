@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use vm_autoscale_cluster::{AgentReport, Mounted, SharedFiles, facts_path, pause};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::failover::{
-    AgentGap, Boot, ClusterFacts, Failover, GuestFacts, GuestOffer, HaState, Hookscript,
+    AgentObstacle, Boot, ClusterFacts, Failover, GuestFacts, GuestOffer, HaState, Hookscript,
     LocalResource, NodeFacts, NodeSize, Usage,
 };
 use vm_autoscale_model::{Cores, GuestKind, Mib, Moment, NodeName, Settings, VmId};
@@ -77,7 +77,7 @@ impl Cluster {
     /// Whether the warning is up to the agent of `node`: no other agent has given it, and none that could comes first by name.
     pub(crate) fn is_first_to_warn(&self, node: &NodeName) -> bool {
         let can_warn =
-            |it: &&NodeFacts| it.online && matches!(it.agent, Ok(_) | Err(AgentGap::Paused));
+            |it: &&NodeFacts| it.online && matches!(it.agent, Ok(_) | Err(AgentObstacle::Paused));
         let mut others = self
             .facts
             .nodes
@@ -238,12 +238,16 @@ impl Cluster {
 }
 
 /// The digest of the settings of an agent that may reclaim memory.
-fn agent(report: Option<&AgentReport>, is_paused: bool, now: Moment) -> Result<String, AgentGap> {
+fn agent(
+    report: Option<&AgentReport>,
+    is_paused: bool,
+    now: Moment,
+) -> Result<String, AgentObstacle> {
     match report {
-        None => Err(AgentGap::Absent),
-        Some(report) if !report.running || !report.is_recent(now) => Err(AgentGap::Stopped),
-        Some(report) if is_paused || report.paused.is_some() => Err(AgentGap::Paused),
-        Some(report) if report.offer.is_none() => Err(AgentGap::NoOffer),
+        None => Err(AgentObstacle::Absent),
+        Some(report) if !report.running || !report.is_recent(now) => Err(AgentObstacle::Stopped),
+        Some(report) if is_paused || report.paused.is_some() => Err(AgentObstacle::Paused),
+        Some(report) if report.offer.is_none() => Err(AgentObstacle::NoOffer),
         Some(report) => Ok(report.config.clone()),
     }
 }

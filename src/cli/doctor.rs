@@ -11,7 +11,7 @@ use super::{CommandResult, block_on, print_stderr, rights, show, words};
 use crate::diagnose::{DoctorReport, Gain, Scaling, Summary, VmFindings};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::present::counted;
-use vm_autoscale_model::{Amount, Capability, Gap, Method, NodeName, Subject, Viewer, VmId};
+use vm_autoscale_model::{Amount, Capability, Hindrance, Method, NodeName, Subject, Viewer, VmId};
 
 /// The largest number of guests whose methods are listed. More of them would bury the findings.
 const IN_DETAIL: usize = 4;
@@ -124,7 +124,7 @@ fn in_detail(vm: &VmFindings) -> String {
     let ranges = vm
         .ranges
         .iter()
-        .filter(|range| !range.needs_attention || range.gap == Some(Gap::OfflineVcpus));
+        .filter(|range| !range.needs_attention || range.hindrance == Some(Hindrance::OfflineVcpus));
     text.extend(ranges.map(|range| format!("  {}\n", range.text)));
     if let (Some(found), Some(scaling)) = (&vm.found, &vm.scaling) {
         text += "  What Proxmox VE can change while the guest runs:\n";

@@ -17,8 +17,8 @@ use vm_autoscale_model::present::{
     adaptive_rule, cache_rule, quorum_problem, resting_rule, span, sufficient_sizes,
 };
 use vm_autoscale_model::{
-    Actor, Amount, Cores, Event, EventKind, Gap, GuestKind, Moment, Outlook, Problem, Reading,
-    VmId, sanitize,
+    Actor, Amount, Cores, Event, EventKind, GuestKind, Hindrance, Moment, Outlook, Problem,
+    Reading, VmId, sanitize,
 };
 use vm_autoscale_observe::AUTO_BALLOONING;
 use vm_autoscale_record::{ResourceState, State, VmState, events};
@@ -104,7 +104,7 @@ fn configured_options(layout: &Layout, vm: &VmState) -> Option<size::Configured>
     etc_pve::read_with_deadline(layout, read).ok()?
 }
 
-/// The gaps in the history of a guest that has moved between nodes.
+/// The interruptions in the history of a guest that has moved between nodes.
 #[derive(Debug, Default)]
 struct Earlier {
     /// Whether a node has not answered.
@@ -195,8 +195,8 @@ fn text_with(
         _ => true,
     });
     lines.extend(own.map(|problem| format!("Problem: {}", problem.why)));
-    let unused =
-        (vm.ranges.iter()).filter(|it| matches!(it.gap, Some(Gap::UnusedVirtioMem { .. })));
+    let unused = (vm.ranges.iter())
+        .filter(|it| matches!(it.hindrance, Some(Hindrance::UnusedVirtioMem { .. })));
     lines.extend(unused.map(|range| format!("Problem: {}", range.text)));
     lines.extend(override_lines(vm, now));
     for resource in [&vm.cpu, &vm.memory] {

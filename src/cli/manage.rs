@@ -21,7 +21,8 @@ use vm_autoscale_cluster::{Mounted, OwnedConfig};
 use vm_autoscale_config::WrittenLimit;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    AdminLimits, AmbiguousLimit, Bound, Cores, CpuMethod, Gap, Mib, RequestedLimits, Resource, VmId,
+    AdminLimits, AmbiguousLimit, Bound, Cores, CpuMethod, Hindrance, Mib, RequestedLimits,
+    Resource, VmId,
 };
 use vm_autoscale_pve::{VmConfig, VmList, pmxcfs};
 
@@ -185,7 +186,7 @@ fn confirm_maximums(
         .reach
         .ranges
         .iter()
-        .filter(|range| range.gap == Some(Gap::MaxBelowSize))
+        .filter(|range| range.hindrance == Some(Hindrance::MaxBelowSize))
     {
         let mut needs = block_on(measure(layout, &guest.node, &[guest.id]))?
             .into_values()

@@ -270,7 +270,7 @@ fn screen(state: &State, now: Moment, width: usize, last_day: &LastDay) -> Strin
             "Guest {vmid} is a backup or a clone of a guest that the agent had shrunk, according to its notes. If so, restore its size:\n  {command}\n"
         );
     }
-    text += &range_gaps(state);
+    text += &range_hindrances(state);
     text.extend(pending_sizes(state));
     text.extend(own_guests(state).filter_map(|vm| {
         Some(format!(
@@ -285,11 +285,11 @@ fn screen(state: &State, now: Moment, width: usize, last_day: &LastDay) -> Strin
 }
 
 /// The lines about the ranges that guests cannot reach.
-fn range_gaps(state: &State) -> String {
+fn range_hindrances(state: &State) -> String {
     const MOST_LINES: usize = 8;
     let mut lines = own_guests(state).flat_map(|vm| {
-        let gaps = vm.ranges.iter().filter(|range| range.needs_attention);
-        gaps.map(|range| format!("{} {}: {}\n", vm.kind, vm.vmid, range.text))
+        let hindrances = vm.ranges.iter().filter(|range| range.needs_attention);
+        hindrances.map(|range| format!("{} {}: {}\n", vm.kind, vm.vmid, range.text))
     });
     let text: String = lines.by_ref().take(MOST_LINES).collect();
     match lines.count() {

@@ -8,7 +8,7 @@ use anstyle::Style;
 use vm_autoscale_model::sanitize;
 
 /// The space between two columns.
-const GAP: usize = 2;
+const PADDING: usize = 2;
 
 /// A text with a style.
 #[derive(Debug, Clone)]
@@ -83,7 +83,7 @@ impl Table {
             return line(row, widths, width);
         };
         let taken = widths[..others.len()].iter().filter(|width| **width > 0);
-        let space = width.saturating_sub(taken.map(|width| width + GAP).sum());
+        let space = width.saturating_sub(taken.map(|width| width + PADDING).sum());
         if width < NARROWEST || last.text.chars().count() <= space {
             return line(row, widths, width);
         }
@@ -104,7 +104,7 @@ impl Table {
 
 fn line(row: &[Cell], widths: &[usize], mut space: usize) -> String {
     let mut line = String::new();
-    let mut gap = 0;
+    let mut padding = 0;
     // An empty column needs no space.
     for (cell, width) in row.iter().zip(widths).filter(|(_, width)| **width > 0) {
         let most = (*width).min(space);
@@ -113,13 +113,13 @@ fn line(row: &[Cell], widths: &[usize], mut space: usize) -> String {
         }
         let (style, text) = (cell.style, cut(&cell.text, most));
         if !text.is_empty() {
-            line += &" ".repeat(gap);
+            line += &" ".repeat(padding);
             line += &format!("{style}{text}{style:#}");
-            gap = 0;
+            padding = 0;
         }
         // The space is written before the next text, so that no line ends in blanks.
-        gap += most - text.chars().count() + GAP;
-        space = space.saturating_sub(width + GAP);
+        padding += most - text.chars().count() + PADDING;
+        space = space.saturating_sub(width + PADDING);
     }
     line.push('\n');
     line
@@ -205,10 +205,10 @@ fn indent(line: &str) -> usize {
         return label.len();
     }
     let start: Vec<char> = line.chars().take(32).collect();
-    let gap = start
+    let padding = start
         .windows(3)
         .rposition(|w| w[0] == ' ' && w[1] == ' ' && w[2] != ' ');
-    gap.map_or(0, |at| at + 2)
+    padding.map_or(0, |at| at + 2)
 }
 
 /// Wraps `text` for the terminal. Without a terminal the lines stay whole, for programs such as `grep`.

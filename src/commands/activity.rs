@@ -10,7 +10,7 @@ use super::release::{Releases, StoredRelease};
 use vm_autoscale_act::Executor;
 use vm_autoscale_api::{ApiProblem, ProblemCode};
 use vm_autoscale_model::present::detail;
-use vm_autoscale_model::{Change, GuestKind, HandOverGap, Hold, RunningChange, VmId};
+use vm_autoscale_model::{Change, GuestKind, HandOverObstacle, Hold, RunningChange, VmId};
 use vm_autoscale_record::OpenRelease;
 
 /// The longest time for which readings from before a release are expected.
@@ -104,7 +104,7 @@ impl Activity {
         let releases = ended.chain(self.releases.holding());
         let releases = releases.map(|(vm, why)| (vm, Hold::Release { why: why.into() }));
         releases.chain(self.earlier_changes.iter().map(|vm| {
-            let why = HandOverGap::EarlierChange;
+            let why = HandOverObstacle::EarlierChange;
             (*vm, Hold::HandOver { why })
         }))
     }

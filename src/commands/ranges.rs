@@ -16,8 +16,9 @@ use super::{Context, Daemon, assess, prepare, queue};
 use vm_autoscale_host::pools;
 use vm_autoscale_model::present::{overridden_by_manage, stays_released};
 use vm_autoscale_model::{
-    CapabilityCause, ConfiguredOptions, FailedPlug, Gap, GuestKind, LastBoot, MemoryAccount, Mib,
-    Power, Reason, Resource, ScalingRange, Selection, Settings, Snapshot, UserLimits, VmId, VmView,
+    CapabilityCause, ConfiguredOptions, FailedPlug, GuestKind, Hindrance, LastBoot, MemoryAccount,
+    Mib, Power, Reason, Resource, ScalingRange, Selection, Settings, Snapshot, UserLimits, VmId,
+    VmView,
 };
 use vm_autoscale_plans::{Assessment, Due, Prepare};
 use vm_autoscale_pve::VmConfig;
@@ -27,7 +28,7 @@ use vm_autoscale_record::{HourlyWarnings, State, without_numbers};
 const AT_A_TIME: usize = 32;
 /// The most repairs and corrections that start in one tick.
 const CORRECTIONS_AT_A_TIME: usize = 4;
-/// The pause after a failed assessment or preparation, and before a guest with a gap is assessed again. A gap also depends on
+/// The pause after a failed assessment or preparation, and before a guest with a hindrance is assessed again. A hindrance also depends on
 /// the other nodes and on the schedule.
 const AGAIN_AFTER: Duration = Duration::from_secs(60);
 /// The pause after a failed correction, which another edit or the start of the VM can have crossed.
@@ -323,7 +324,7 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
     let has_unknown = awaits_boot
         || ranges
             .iter()
-            .any(|range| matches!(range.gap, Some(Gap::Unknown { .. })));
+            .any(|range| matches!(range.hindrance, Some(Hindrance::Unknown { .. })));
     guest.unknown_since = has_unknown.then(|| guest.unknown_since.unwrap_or(now));
     // Good news waits for the other resource, so that a boot has one line.
     let waits = guest
@@ -333,9 +334,11 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
     let mut news = Vec::new();
     for range in &ranges {
         // A power cycle is not worth a line, a preparation has its own, and offline vCPUs are logged as a problem.
-        let is_passing = match range.gap {
-            Some(Gap::Unknown { .. } | Gap::PreparationDue | Gap::OfflineVcpus) => true,
-            Some(Gap::CeilingTooHigh) if awaits_boot && waits => true,
+        let is_passing = match range.hindrance {
+            Some(
+                Hindrance::Unknown { .. } | Hindrance::PreparationDue | Hindrance::OfflineVcpus,
+            ) => true,
+            Some(Hindrance::CeilingTooHigh) if awaits_boot && waits => true,
             _ if guest.due == Some(Due::Correction) => true,
             _ => (!runs || waits) && !range.needs_attention,
         };
@@ -343,8 +346,8 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
             continue;
         }
         // The memory that the node can spare follows the needs of all guests, so another amount is no news.
-        let line = match range.gap {
-            Some(Gap::NodeLacksMemory { .. }) => format!("short of {}", range.max),
+        let line = match range.hindrance {
+            Some(Hindrance::NodeLacksMemory { .. }) => format!("short of {}", range.max),
             _ => range.text.clone(),
         };
         let is_news = match guest.logged.insert(range.resource, line.clone()) {
@@ -354,10 +357,10 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
         news.extend(is_news.then_some(range));
     }
     log(kind, vm, &news);
-    let has_gap = ranges.iter().any(|range| {
-        range.most < range.max || matches!(range.gap, Some(Gap::NodeLacksMemory { .. }))
+    let has_hindrance = ranges.iter().any(|range| {
+        range.most < range.max || matches!(range.hindrance, Some(Hindrance::NodeLacksMemory { .. }))
     });
-    guest.again = guest.again.filter(|_| has_gap || waits);
+    guest.again = guest.again.filter(|_| has_hindrance || waits);
     guest.ranges = ranges.into();
     // An edit can be squeezing the guest.
     daemon.queue().needs_decision |= is_new_correction;

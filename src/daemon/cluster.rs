@@ -13,7 +13,7 @@ use vm_autoscale_decide::Learned;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    ClusterFindings, HandOverGap, Hold, LearnedState, Moment, NodeName, Pause, Resource, VmId,
+    ClusterFindings, HandOverObstacle, Hold, LearnedState, Moment, NodeName, Pause, Resource, VmId,
     VmPresence,
 };
 use vm_autoscale_observe::{BlockingWorker, Readings};
@@ -85,7 +85,7 @@ impl LastRound {
         findings.by_hand.retain(|edit| !edit.settled);
         let new = vms.iter().filter(|(_, seen)| seen.free);
         for (vm, _) in new.filter(|(vm, _)| !self.covered.contains(vm)) {
-            let why = HandOverGap::BeingRead;
+            let why = HandOverObstacle::BeingRead;
             findings.holds.entry(*vm).or_insert(Hold::HandOver { why });
         }
         findings

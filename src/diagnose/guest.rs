@@ -13,7 +13,7 @@ use vm_autoscale_cluster::{self as cluster, Aftermath, GuestState, Mounted, Owne
 use vm_autoscale_host::NodeMemory;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    CacheObstacle, Finding, Gap, GuestAgentUse, GuestKind, MemoryAccount, NodeName, Resource,
+    CacheObstacle, Finding, GuestAgentUse, GuestKind, Hindrance, MemoryAccount, NodeName, Resource,
     ScalingRange, Selection, Setting, Settings, Start, Subject, VmId, VmName, VmSettings,
 };
 use vm_autoscale_observe::{Inspection, inspect_as_configured};
@@ -149,7 +149,7 @@ fn note_test_of_device(ranges: &mut [ScalingRange], state: Option<&VmState>, vm:
     let is_memory = |range: &ScalingRange| range.resource == Resource::Memory;
     let Some(range) = ranges
         .iter_mut()
-        .find(|it| is_memory(it) && it.gap.is_none())
+        .find(|it| is_memory(it) && it.hindrance.is_none())
     else {
         return;
     };
@@ -157,12 +157,12 @@ fn note_test_of_device(ranges: &mut [ScalingRange], state: Option<&VmState>, vm:
     match tested {
         Some(
             tested @ ScalingRange {
-                gap: Some(Gap::UnusedVirtioMem { .. } | Gap::Unknown { .. }),
+                hindrance: Some(Hindrance::UnusedVirtioMem { .. } | Hindrance::Unknown { .. }),
                 ..
             },
         ) => range.clone_from(tested),
         Some(ScalingRange {
-            gap: None,
+            hindrance: None,
             awaits_test: false,
             ..
         }) => {}
@@ -243,7 +243,8 @@ pub(super) async fn examine(
         .as_mut()
         .zip(state.and_then(|state| state.vm(vm)))
     {
-        let is_unknown = |range: &ScalingRange| matches!(range.gap, Some(Gap::Unknown { .. }));
+        let is_unknown =
+            |range: &ScalingRange| matches!(range.hindrance, Some(Hindrance::Unknown { .. }));
         readings.may_be_booting |= seen.ranges.iter().any(is_unknown);
     }
     let mut gains = Gain::of(&found);
@@ -329,18 +330,27 @@ fn warnings(
 ) -> Vec<String> {
     let mut all = found.can.disagreements.clone();
     // The checks of the agent report offline vCPUs as a problem.
-    let gaps = ranges
+    let hindrances = ranges
         .iter()
-        .filter(|range| range.needs_attention && range.gap != Some(Gap::OfflineVcpus));
-    all.extend(gaps.clone().map(|range| range.text.clone()));
-    let has_gap = |is_it: fn(&Gap) -> bool| gaps.clone().flat_map(|range| &range.gap).any(is_it);
-    if !found.pending.is_empty() && !has_gap(|gap| matches!(gap, Gap::PowerCycle { .. })) {
+        .filter(|range| range.needs_attention && range.hindrance != Some(Hindrance::OfflineVcpus));
+    all.extend(hindrances.clone().map(|range| range.text.clone()));
+    let has_hindrance = |is_it: fn(&Hindrance) -> bool| {
+        hindrances
+            .clone()
+            .flat_map(|range| &range.hindrance)
+            .any(is_it)
+    };
+    if !found.pending.is_empty()
+        && !has_hindrance(|hindrance| matches!(hindrance, Hindrance::PowerCycle { .. }))
+    {
         all.push(pending_warning(found.vmid, found.kind, &found.pending));
     }
-    let names_prepare = has_gap(|gap| {
+    let names_prepare = has_hindrance(|hindrance| {
         matches!(
-            gap,
-            Gap::NotPrepared { .. } | Gap::PreparationDue | Gap::PreparationReverted
+            hindrance,
+            Hindrance::NotPrepared { .. }
+                | Hindrance::PreparationDue
+                | Hindrance::PreparationReverted
         )
     });
     if found.advice.start == Start::NeedsRepair || needs_advice && !names_prepare {

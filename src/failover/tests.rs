@@ -172,22 +172,25 @@ fn only_an_agent_that_works_reclaims_memory() {
         WithBallooning
     );
     type Trouble = fn(&mut AgentReport);
-    let troubles: [(Trouble, AgentGap); 4] = [
-        (|it| it.running = false, AgentGap::Stopped),
+    let troubles: [(Trouble, AgentObstacle); 4] = [
+        (|it| it.running = false, AgentObstacle::Stopped),
         (
             |it| it.written = NOW - Duration::from_secs(300),
-            AgentGap::Stopped,
+            AgentObstacle::Stopped,
         ),
-        (|it| it.paused = Some("root".to_owned()), AgentGap::Paused),
-        (|it| it.offer = None, AgentGap::NoOffer),
+        (
+            |it| it.paused = Some("root".to_owned()),
+            AgentObstacle::Paused,
+        ),
+        (|it| it.offer = None, AgentObstacle::NoOffer),
     ];
-    for (edit, gap) in troubles {
+    for (edit, obstacle) in troubles {
         let lab = Lab::overcommitted();
         lab.report(3, 131, edit);
         let failover = lab.answer();
         assert_eq!(
             (failover.nodes[0].ha.answer, failover.nodes[2].agent),
-            (No, Some(gap))
+            (No, Some(obstacle))
         );
         assert!(
             failover

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use vm_autoscale_model::failover::{AgentGap, Failover, FailoverRisk, NodeFacts};
+use vm_autoscale_model::failover::{AgentObstacle, Failover, FailoverRisk, NodeFacts};
 use vm_autoscale_model::{NodeName, Problem};
 
 /// The time that a node gets for a reboot, and before that for moving its guests away.
@@ -42,7 +42,7 @@ impl Warnings {
         now: Instant,
     ) {
         let follow = |node: &NodeFacts| {
-            let has_stopped = node.agent == Err(AgentGap::Stopped) && node.name != *here;
+            let has_stopped = node.agent == Err(AgentObstacle::Stopped) && node.name != *here;
             let (presence, quiet) = match node.online {
                 false => (Presence::Offline, REBOOT),
                 true if node.in_maintenance || has_stopped => (Presence::Leaving, REBOOT),

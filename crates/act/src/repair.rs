@@ -3,7 +3,7 @@
 //! `qm` plugs or unplugs one vCPU or DIMM, and then writes the new size to the configuration (QemuServer.pm:
 //! qemu_cpu_hotplug; Memory.pm: qemu_memory_hotplug). A lost quorum or a kill can prevent that write. Further plugs and live
 //! migrations then fail, and no command of Proxmox VE corrects the size. So this is the one place where the agent itself
-//! writes a size to the configuration of a VM. The balloon and the CPU limit have the same gap, which another `qm set` closes.
+//! writes a size to the configuration of a VM. The balloon and the CPU limit have the same flaw, which another `qm set` repairs.
 
 use std::time::Duration;
 

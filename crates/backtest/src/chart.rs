@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_demand_leaves_a_gap_in_the_chart() {
+    fn unknown_demand_leaves_an_interruption_in_the_chart() {
         let points = [(0, 1.0), (60_000, 2.0)];
         let demand = Demand::new(&points, Duration::from_secs(20))
             .unwrap()

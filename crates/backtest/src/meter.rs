@@ -38,7 +38,7 @@ impl<'a> Meter<'a> {
         }
     }
 
-    /// The samples since the last [`Meter::clear`], oldest first; a gap in the history discards the samples before it.
+    /// The samples since the last [`Meter::clear`], oldest first; an interruption in the history discards the samples before it.
     pub fn samples(&self) -> &[Usage] {
         &self.samples
     }

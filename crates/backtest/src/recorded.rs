@@ -60,7 +60,7 @@ pub(crate) fn trace(
     let (cpu, memory): (Vec<_>, Vec<_>) = known
         .map(|(at, cpu, memory)| ((at, cpu), (at, memory)))
         .unzip();
-    // A value is valid for one step only, so a gap in the record does not count as demand.
+    // A value is valid for one step only, so an interruption in the record does not count as demand.
     let memory = match max_memory {
         Some(_) => Some(Demand::new(&memory, step)?.known_for(step)),
         None => None,
@@ -85,7 +85,7 @@ pub(crate) fn full_hours(points: &[Point], with_memory: bool) -> f64 {
     points.iter().filter(is_full).count() as f64 * step(points).as_secs_f64() / 3600.0
 }
 
-/// The agent's samples (need without page cache), with the record of Proxmox VE before and after them. Gaps between
+/// The agent's samples (need without page cache), with the record of Proxmox VE before and after them. Interruptions between
 /// samples are not filled, because page cache would look like a peak.
 pub(crate) fn joined(own: Vec<Point>, record: &[Point]) -> Vec<Point> {
     let known = |point: &&Point| point.cpu.is_some();
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_in_the_record_is_left_out_and_not_taken_for_idleness() {
+    fn an_interruption_in_the_record_is_left_out_and_not_taken_for_idleness() {
         let points = [
             point(1_000_000, Some(1.0)),
             point(1_000_060, None),
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn the_agents_samples_go_first_and_a_gap_in_them_is_not_filled() {
+    fn the_agents_samples_go_first_and_an_interruption_in_them_is_not_filled() {
         let own = [
             (1800, Some(1.0)),
             (2700, None),

@@ -159,7 +159,7 @@ impl Replay<'_> {
 struct Run<'a> {
     replay: &'a Replay<'a>,
     settings: &'a Settings,
-    /// The settings for a tick after a long span, which must not count as a gap in the measurements.
+    /// The settings for a tick after a long span, which must not count as an interruption in the measurements.
     calm_settings: &'a Settings,
     tick: i64,
     snapshots: SimulatedNode,

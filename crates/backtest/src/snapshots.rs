@@ -187,9 +187,7 @@ impl SimulatedNode {
             }
             Resource::Memory => {
                 let has = vm.memory.allocated().get();
-                has.or(vm.memory.ceiling.get())
-                    .unwrap_or(Mib::ZERO)
-                    .as_f64()
+                has.or(vm.memory.total.get()).unwrap_or(Mib::ZERO).as_f64()
             }
         }
     }
@@ -230,7 +228,7 @@ impl SimulatedNode {
                 Amount::Memory(size) if change.method.moves_balloon() => {
                     vm.memory.balloon.actual = trace_reading(size, now)
                 }
-                Amount::Memory(size) => vm.memory.ceiling = trace_reading(size, now),
+                Amount::Memory(size) => vm.memory.total = trace_reading(size, now),
             }
         }
         ChangeResult {
@@ -256,7 +254,7 @@ impl SimulatedNode {
             vm.uptime = trace_reading(now.since(Moment::default()) + UP, now);
             renew(&mut vm.cpu.vcpus, now);
             renew(&mut vm.cpu.limit, now);
-            renew(&mut vm.memory.ceiling, now);
+            renew(&mut vm.memory.total, now);
             renew(&mut vm.memory.balloon.actual, now);
             renew(&mut vm.memory.resident, now);
             match self.resource {

@@ -1,6 +1,6 @@
 //! The last check before a change. It reads all conditions again, immediately before `qm set`.
 //!
-//! A gap of milliseconds remains. `qm` covers it: it refuses to change a VM on another node or with a lock.
+//! A race of milliseconds remains. `qm` covers it: it refuses to change a VM on another node or with a lock.
 
 use vm_autoscale_model::{Moment, NodeName, OutcomeCause, SizeOption, VmId};
 use vm_autoscale_pve::{VmConfig, read_notes, start_rules};

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use vm_autoscale_model::{
-    ChangeResult, ConfiguredOptions, HandOverGap, Hold, LearnedState, Moment, NodeName,
+    ChangeResult, ConfiguredOptions, HandOverObstacle, Hold, LearnedState, Moment, NodeName,
     OutcomeCause, Pause, Resource, VmId, VmPresence,
 };
 use vm_autoscale_pve::VmConfig;
@@ -27,8 +27,8 @@ use super::{pause, release_requests};
 /// The time between two readings of the shared data of an own VM. A delayed write of the previous owner can overwrite
 /// the data once; the agent restores them at the next reading.
 const VERIFY_EVERY: Duration = Duration::from_secs(60);
-/// After a longer gap between rounds, all shared data are read again, because VMs can have moved away and back.
-const GAP: Duration = Duration::from_secs(30);
+/// After a longer interruption between rounds, all shared data are read again, because VMs can have moved away and back.
+const LONGEST_BETWEEN_ROUNDS: Duration = Duration::from_secs(30);
 
 /// The agent of this node as a member of the cluster.
 #[derive(Debug, Clone)]
@@ -49,7 +49,7 @@ pub struct Member {
 #[derive(Debug, Clone)]
 pub(super) struct OwnedVm {
     pub(super) facts: Option<VmFacts>,
-    /// The time at which `facts` were read; `None` after a gap between rounds.
+    /// The time at which `facts` were read; `None` after an interruption between rounds.
     read: Option<Duration>,
     pub(super) edits: Edits,
 }
@@ -93,9 +93,9 @@ impl Member {
         self.queue_notes(round.notes);
         if self
             .last_round
-            .is_some_and(|last| round.at.saturating_sub(last) > GAP)
+            .is_some_and(|last| round.at.saturating_sub(last) > LONGEST_BETWEEN_ROUNDS)
         {
-            // The comparison of the settings continues: with a long `check_interval`, each round follows a gap.
+            // The comparison of the settings continues: with a long `check_interval`, each round follows an interruption.
             for own in self.own.values_mut() {
                 (own.facts, own.read) = (None, None);
             }
@@ -227,7 +227,7 @@ impl Member {
                     .recognise_copy(files, (&node, *vm), is, &sources, view)
                     .and_then(|()| own.compare(files, (&node, *vm), is, clock, view))
             {
-                let why = HandOverGap::Text(why.to_string());
+                let why = HandOverObstacle::Text(why.to_string());
                 view.holds.insert(*vm, Hold::HandOver { why });
                 // The next round reads everything again.
                 self.own.remove(vm);
@@ -257,7 +257,7 @@ impl Member {
                 Err(why) => {
                     self.own.remove(&vm);
                     return Some(Hold::HandOver {
-                        why: HandOverGap::Text(why.to_string()),
+                        why: HandOverObstacle::Text(why.to_string()),
                     });
                 }
             }
@@ -265,13 +265,13 @@ impl Member {
         // A change needs shared data that were read and that contain the previous change.
         let Some(own) = self.own.get_mut(&vm).filter(|own| own.read.is_some()) else {
             return Some(Hold::HandOver {
-                why: HandOverGap::NotRead,
+                why: HandOverObstacle::NotRead,
             });
         };
         own.edits.track_identity(&seen.uuid);
         // Without quorum, returned memory cannot be recorded, and no other change is made anyway.
         (quorate && self.unstored.contains_key(&vm)).then_some(Hold::HandOver {
-            why: HandOverGap::NotStored,
+            why: HandOverObstacle::NotStored,
         })
     }
 

@@ -1,4 +1,4 @@
-//! Turns a snapshot into a plan: [`guest`] makes a proposal for each guest and resource, and [`crate::node`] grants them.
+//! Turns a snapshot into a plan: runs [the five stages](crate) for each guest and resource.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -248,7 +248,7 @@ impl<'a> Cluster<'a> {
         wanted.collect()
     }
 
-    /// The answer for the guests in `scope`. With `advises`, a `no` names the guests that would close the gap.
+    /// The answer for the guests in `scope`. With `advises`, a `no` names the guests that would make it a `yes`.
     fn takeover(&self, lost: usize, scope: Scope, advises: bool) -> Takeover {
         let homeless = self.homeless(lost, scope);
         let verdict = match self.obstacle(lost, scope, &homeless) {

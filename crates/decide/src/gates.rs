@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use vm_autoscale_model::{
-    GuestKind, Hold, LONGEST_GAP, MemoryNeed, Mib, Missing, Moment, Power, Reading, Reason,
-    Resource, Settings, Snapshot, VmView, is_little_available, pressure_margin,
+    GuestKind, Hold, LONGEST_INTERRUPTION, MemoryNeed, Mib, Missing, Moment, Power, Reading,
+    Reason, Resource, Settings, Snapshot, VmView, is_little_available, pressure_margin,
 };
 
 pub use vm_autoscale_model::memory_margin;
@@ -44,7 +44,7 @@ pub fn is_tight(need: &MemoryNeed) -> bool {
 
 /// Whether the programs of `vm` lack memory. A container with much available memory waits for its page cache, which is no need.
 pub(super) fn has_pressure(vm: &VmView, need: &MemoryNeed) -> bool {
-    let limit = vm.memory.ceiling.get().filter(|_| vm.container.is_some());
+    let limit = vm.memory.total.get().filter(|_| vm.container.is_some());
     let occupied = vm.memory.resident.get().unwrap_or_default().max(need.need);
     let waits_for_cache =
         limit.is_some_and(|limit| !is_little_available(occupied, limit.saturating_sub(occupied)));
@@ -65,8 +65,8 @@ pub fn oldest_reading(settings: &Settings) -> Duration {
 }
 
 /// The longest time between two ticks that does not interrupt the observation of a VM.
-pub(super) fn longest_gap(settings: &Settings) -> Duration {
-    oldest_reading(settings).max(LONGEST_GAP)
+pub(super) fn longest_interruption(settings: &Settings) -> Duration {
+    oldest_reading(settings).max(LONGEST_INTERRUPTION)
 }
 
 /// The value of `reading` if it is recent enough at `now`. An error says why there is none.
@@ -95,7 +95,7 @@ pub(super) fn unmanageable(vm: &VmView, resource: Resource, snapshot: &Snapshot)
         return Some(Reason::Template);
     }
     // A release can wait for hours, so a guest that needs its reclaimed memory gets it sooner.
-    let has = vm.memory.allocated().get().or(vm.memory.ceiling.get());
+    let has = vm.memory.allocated().get().or(vm.memory.total.get());
     let is_reduced = has.is_some_and(|has| has < vm.configured_options.most_memory());
     if let Some(Hold::Release { why }) = &vm.hold
         && !(resource == Resource::Memory && is_reduced)

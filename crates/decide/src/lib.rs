@@ -3,13 +3,19 @@
 //! The decision is pure: the same snapshot, learned state, settings and time give the same plan. There is no I/O,
 //! clock, randomness or async code. The daemon, `--dry-run`, `backtest` and the tests call the same function [`plan`].
 //!
-//! | folder | stage |
-//! |---|---|
-//! | `guest` | the proposal for one guest, from its `policy` and its `learned` state |
-//! | `node` | the division of the node among the proposals |
-//! | [`failover`] | the answer about the loss of a node |
+//! A decision has five stages. Each has its own type, and reads the earlier ones without writing into them.
 //!
-//! Each stage imports only earlier ones. `tuning` has the numbers of the rules for memory.
+//! | stage | type | module | for a guest whose memory rises |
+//! |---|---|---|---|
+//! | what was measured | `Measured` | `guest::measured` | its need, its size, and that it rises |
+//! | what the guest needs | `Need` | `guest::need` | the size of its `policy`, raised by the floor for its lead |
+//! | what it may have | `Allowance` | `guest::allowance` | the step within its maximum, unless a hold or a back-off forbids it |
+//! | what the node grants | `Grant` | `node::grant` | as much of that step as is free, while other guests shrink for the rest |
+//! | what is done | `Action` | `action` | the change, ahead of less urgent ones, and its verdict |
+//!
+//! The first three know one guest only, and form its `Proposal`. One record for all stages would be shorter, but nobody could tell
+//! which rule has set a field. `learned` is the state between two ticks, and `tuning` has the numbers of the rules for memory.
+//! [`failover`] is a separate answer, about the loss of a node.
 
 mod action;
 mod engine;

@@ -139,7 +139,7 @@ struct Sums {
 const COST: i128 = 3_600_000 * 1000 * 1024 * 10_000;
 
 impl Reader {
-    /// The ledger of `period`: of all VMs, or of `vm` by day. `now` is the end of a gap that still lasts.
+    /// The ledger of `period`: of all VMs, or of `vm` by day. `now` is the end of an interruption that still lasts.
     ///
     /// # Errors
     /// The database is not readable, or the time zone does not have the days.
@@ -170,7 +170,7 @@ impl Reader {
         let tomorrow = next_midnight(now.as_millis(), zone);
         rows.retain(|row| tomorrow.is_none_or(|tomorrow| row.t < tomorrow));
 
-        // A segment counts in the period in which it starts. The gap after it can span several periods.
+        // A segment counts in the period in which it starts. The interruption after it can span several periods.
         let mut lines = Lines {
             node: &node,
             days: &days,
@@ -185,8 +185,10 @@ impl Reader {
                 lines.add(row, at, row.sums(prices, zone));
             }
             let next = rows.get(index + 1).filter(|next| next.guest == row.guest);
-            if let Some(gap) = row.gap(next.map(|next| next.t), now, between_writes) {
-                lines.add_gap(row, gap, &periods);
+            if let Some(interruption) =
+                row.interruption(next.map(|next| next.t), now, between_writes)
+            {
+                lines.add_interruption(row, interruption, &periods);
             }
         }
 
@@ -327,13 +329,13 @@ impl Lines<'_> {
         let key = (row.guest, at, row.plan.clone(), row.labels.clone());
         let (line, all) = self.sums.entry(key).or_insert_with(line);
         line.was_managed |= row.was_managed;
-        // A segment without time only ends a gap, and has no labels.
+        // A segment without time only ends an interruption, and has no labels.
         line.labels_recorded &= row.labels_recorded || row.ms == 0;
         all.add(sums);
     }
 
     /// Adds the time `from` … `to` after `row`, in which the VM may have run unseen, to the lines of `periods`.
-    fn add_gap(&mut self, row: &Row, (from, to): (i64, i64), periods: &[(i64, i64)]) {
+    fn add_interruption(&mut self, row: &Row, (from, to): (i64, i64), periods: &[(i64, i64)]) {
         for (at, (start, end)) in periods.iter().enumerate() {
             let unseen = to.min(*end) - from.max(*start);
             if unseen > 0 {
@@ -376,7 +378,12 @@ fn longest_between_writes(check_interval: Duration) -> Duration {
 impl Row {
     /// The start and the end of the time after this segment in which the VM may have run unseen. `next` is the start of
     /// the next segment.
-    fn gap(&self, next: Option<i64>, now: Moment, between_writes: Duration) -> Option<(i64, i64)> {
+    fn interruption(
+        &self,
+        next: Option<i64>,
+        now: Moment,
+        between_writes: Duration,
+    ) -> Option<(i64, i64)> {
         let end = self.t + self.ms;
         let is_late = now.since(Moment::from_millis(end)) > between_writes;
         let next = next.filter(|next| *next <= now.as_millis());

@@ -68,7 +68,7 @@ impl RunningVm {
     }
 }
 
-/// The resource use of a VM in a time span that the agent saw without a gap. A segment ends at midnight at the latest.
+/// The resource use of a VM in a time span that the agent saw without an interruption. A segment ends at midnight at the latest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Segment {
     pub(super) guest: Guest,
@@ -83,7 +83,7 @@ pub(super) struct Segment {
     pub(super) ms: i64,
     /// CPU and memory.
     pub(super) charges: [Charge; 2],
-    /// Whether the VM may have run on after the end. The time until the next segment is a gap then.
+    /// Whether the VM may have run on after the end. The time until the next segment is an interruption then.
     pub(super) open: bool,
 }
 
@@ -96,7 +96,7 @@ pub(super) struct Charge {
     pub(super) sum: i64,
 }
 
-/// The time between two readings without a gap.
+/// The time between two readings without an interruption.
 struct Interval<'a> {
     before: ClockTimes,
     now: ClockTimes,
@@ -128,7 +128,7 @@ impl Meter {
     }
 
     /// Adds the time since the last reading. `seen` are all VMs that run on this node. If the last reading is older
-    /// than `longest`, the time since then is a gap.
+    /// than `longest`, the time since then is an interruption.
     pub(super) fn record(
         &mut self,
         now: ClockTimes,
@@ -142,7 +142,7 @@ impl Meter {
         let longest = milliseconds(longest);
         let Some(before) = before.filter(|b| (0..=longest).contains(&(now.steady - b.steady)))
         else {
-            // These segments stay open, because a gap follows.
+            // These segments stay open, because an interruption follows.
             self.ended
                 .extend(running.into_values().map(|(_, segment)| segment));
             self.running = seen.into_iter().map(|vm| begin(vm, now)).collect();

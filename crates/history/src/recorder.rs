@@ -301,7 +301,7 @@ impl Recorder {
     /// The database may have the size `most`. Days end at midnight in `zone`.
     pub async fn stop(&mut self, now: Moment, most: Mib, zone: &Zone) {
         self.close(most);
-        // A first page without VMs would end the gaps of all VMs.
+        // A first page without VMs would end the interruptions of all VMs.
         if self.has_charged {
             self.send_segments(now, zone);
         }

@@ -112,7 +112,7 @@ impl Store {
             here.insert(id);
         }
         if page.first {
-            end_gaps_of_absent_vms(&tx, &here, now)?;
+            end_interruptions_of_absent_vms(&tx, &here, now)?;
         }
         let spent = spent(&tx, page.now, &page.zone)?;
         tx.commit()?;
@@ -137,9 +137,9 @@ fn ledger_guest_id(tx: &Transaction<'_>, guest: &Guest, now: i64) -> rusqlite::R
     known.map_or_else(|| guest_id(tx, guest, now), Ok)
 }
 
-/// Ends the gap of each VM that left this node while the agent did not run. `here` has the VMs that are still on the
+/// Ends the interruption of each VM that left this node while the agent did not run. `here` has the VMs that are still on the
 /// node.
-fn end_gaps_of_absent_vms(
+fn end_interruptions_of_absent_vms(
     tx: &Transaction<'_>,
     here: &BTreeSet<i64>,
     now: i64,

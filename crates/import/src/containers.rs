@@ -39,7 +39,7 @@ const STEPS: &str = "the agent chooses the size of a step";
 const BOOST: &str = "the default policy, adaptive, grows to the need at once and shrinks again: remove policy: threshold";
 const UNDONE: &str = "the old tool never went below a container's configured size, but this agent can: set min for these \
     containers, then set mode: auto";
-const CEILING: &str = "the old tool did not enforce this maximum";
+const UNENFORCED: &str = "the old tool did not enforce this maximum";
 const DISKS: &str = "the agent does not grow disks";
 const ON_NODE: &str = "the agent runs on the node";
 const NIGHT: &str = "the agent reclaims unused resources at all hours; profiles.imported.schedule can set other \
@@ -373,7 +373,7 @@ fn rule(section: &mut Section<'_>, owner: &str, converter: &mut Converter) {
         ("min_cores", "cpu.min", cores, None),
         ("max_cores", "cpu.max", cores, None),
         ("min_memory", "memory.min", memory_text, None),
-        ("max_memory", "memory.max", memory_text, Some(CEILING)),
+        ("max_memory", "memory.max", memory_text, Some(UNENFORCED)),
     ];
     for (old, new, text, why) in keys {
         let written = section.value::<Number>(old);

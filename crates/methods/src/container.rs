@@ -21,7 +21,7 @@ fn capability(vm: &VmView, method: Method) -> Capability {
 }
 
 /// The largest size of a method.
-fn method_ceiling(can: &Capability) -> Option<Amount> {
+fn method_reach(can: &Capability) -> Option<Amount> {
     match can {
         Capability::Now { most, .. } => Some(*most),
         Capability::AfterPowerCycle { .. } | Capability::No { .. } => None,
@@ -42,7 +42,7 @@ pub(super) fn cpu_limit(vm: &VmView) -> MethodState {
         capability: capability(vm, Method::ContainerCpuLimit),
         position: has.clone(),
         allocation: has,
-        ceiling: Amount::vcpus(vm.cpu.vcpus.get().unwrap_or_default()),
+        reach: Amount::vcpus(vm.cpu.vcpus.get().unwrap_or_default()),
         stops: Stops::Every(CPULIMIT_GRAIN.into()),
         grow_at_most: None,
         shrink_at_most: None,
@@ -55,12 +55,12 @@ pub(super) fn cores(vm: &VmView) -> MethodState {
     let capability = capability(vm, Method::Cores);
     let cpus = vm.cpu.vcpus.clone().named("CPUs");
     let has = cpus.get().unwrap_or_default();
-    let node = method_ceiling(&capability).map_or(has, |most| Cores::from_f64(most.value()).ceil());
+    let node = method_reach(&capability).map_or(has, |most| Cores::from_f64(most.value()).ceil());
     MethodState {
         method: Method::Cores,
         position: cpus.clone().map(Amount::vcpus),
         allocation: cpus.map(Amount::vcpus),
-        ceiling: Amount::vcpus(node.max(has)),
+        reach: Amount::vcpus(node.max(has)),
         capability,
         stops: Stops::Every(Cores::whole(1).into()),
         grow_at_most: None,
@@ -72,14 +72,14 @@ pub(super) fn cores(vm: &VmView) -> MethodState {
 
 pub(super) fn limit(vm: &VmView, now: Moment) -> MethodState {
     let capability = capability(vm, Method::Limit);
-    let limit: Reading<Mib> = vm.memory.ceiling.clone().named("memory limit");
+    let limit: Reading<Mib> = vm.memory.total.clone().named("memory limit");
     let has = limit.get().unwrap_or_default();
     let step = Mib::from_f64(has.as_f64() * SHRINK_FRACTION).max(LIMIT_GRAIN);
     MethodState {
         method: Method::Limit,
         position: limit.clone().map(Amount::Memory),
         allocation: limit.map(Amount::Memory),
-        ceiling: method_ceiling(&capability).unwrap_or(Amount::Memory(vm.memory.configured)),
+        reach: method_reach(&capability).unwrap_or(Amount::Memory(vm.memory.configured)),
         capability,
         stops: Stops::Every(LIMIT_GRAIN.into()),
         grow_at_most: None,
@@ -95,7 +95,7 @@ pub(super) fn limit(vm: &VmView, now: Moment) -> MethodState {
 /// A cache that is in use shows while the shrink is watched.
 fn no_shrink(vm: &VmView, now: Moment) -> Option<Reason> {
     let container = vm.container.as_ref()?;
-    let has_grown = vm.memory.ceiling.get() > Some(vm.configured_options.memory);
+    let has_grown = vm.memory.total.get() > Some(vm.configured_options.memory);
     let since = if has_grown {
         container.under_pressure
     } else {

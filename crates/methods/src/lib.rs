@@ -79,7 +79,7 @@ fn vcpus(vm: &VmView) -> MethodState {
         capability: vm.can.vcpus.clone(),
         position: (cpu.vcpus.as_ref()).map(|vcpus| Amount::vcpus(*vcpus)),
         allocation: both.map(|_| Amount::vcpus(running)),
-        ceiling: Amount::vcpus(cpu.ceiling.max(plugged)),
+        reach: Amount::vcpus(cpu.most_vcpus.max(plugged)),
         stops: Stops::Every(Cores::whole(1).into()),
         grow_at_most: None,
         shrink_at_most: None,
@@ -97,7 +97,7 @@ fn cpulimit(vm: &VmView) -> MethodState {
     let cpu_limit = both.map(|(vcpus, limit)| limit.unwrap_or(Cores::whole(vcpus)));
     // Above the largest limit that Proxmox VE accepts, the next stop is no limit.
     let stops = match plugged > Method::CPULIMIT_MAX {
-        true => Stops::WithGap {
+        true => Stops::Skipping {
             grain: CPULIMIT_GRAIN.into(),
             from: Method::CPULIMIT_MAX.into(),
             to: plugged.into(),
@@ -109,7 +109,7 @@ fn cpulimit(vm: &VmView) -> MethodState {
         capability: vm.can.cpulimit.clone(),
         position: cpu_limit.clone().map(Amount::Cpu),
         allocation: cpu_limit.map(|cpu_limit| Amount::Cpu(cpu_limit.min(plugged))),
-        ceiling: Amount::Cpu(plugged),
+        reach: Amount::Cpu(plugged),
         stops,
         grow_at_most: None,
         shrink_at_most: None,
@@ -126,7 +126,7 @@ fn usable(vm: &VmView) -> Reading<Mib> {
 
 /// The size of the balloon, or all memory if there is no balloon.
 fn balloon_position(vm: &VmView) -> Reading<Mib> {
-    let total = vm.memory.ceiling.clone().named("memory ceiling");
+    let total = vm.memory.total.clone().named("memory reach");
     if !vm.memory.balloon.device {
         return total;
     }
@@ -137,7 +137,7 @@ fn balloon_position(vm: &VmView) -> Reading<Mib> {
 fn balloon(vm: &VmView) -> MethodState {
     let usable = usable(vm);
     let has = usable.get().unwrap_or_default();
-    let total = vm.memory.ceiling.get().unwrap_or_default();
+    let total = vm.memory.total.get().unwrap_or_default();
     // Returning memory does not go through Proxmox VE, which refuses a balloon above a pending `memory`.
     let most = vm
         .new_memory()
@@ -154,7 +154,7 @@ fn balloon(vm: &VmView) -> MethodState {
         capability: vm.can.balloon.clone(),
         position: balloon_position(vm).map(Amount::Memory),
         allocation: usable.map(Amount::Memory),
-        ceiling: Amount::Memory(
+        reach: Amount::Memory(
             (total
                 .min(vm.memory.configured)
                 .saturating_sub(offline_dimms))
@@ -171,17 +171,17 @@ fn balloon(vm: &VmView) -> MethodState {
 /// The balloon, continued by the device.
 fn virtio_mem(vm: &VmView) -> MethodState {
     let (memory, balloon) = (&vm.memory, balloon(vm));
-    let all = memory.ceiling.get().unwrap_or(memory.configured);
+    let all = memory.total.get().unwrap_or(memory.configured);
     // pvestatd would squeeze a grown guest, and a smaller pending `memory` can keep the balloon from being emptied.
     let may_plug = matches!(vm.can.virtio_mem, Some(Capability::Now { .. }))
         && !memory.auto_ballooning().can_lower()
         && memory.offline.is_none_or(|offline| offline == Mib::ZERO)
-        && balloon.ceiling.value() >= all.as_f64();
+        && balloon.reach.value() >= all.as_f64();
     let device = memory.virtio_mem.filter(|_| may_plug);
     MethodState {
         method: Method::VirtioMem,
         position: balloon_position(vm).map(|size| Amount::Memory(size + memory.plugged_growth())),
-        ceiling: device.map_or(balloon.ceiling, |device| Amount::Memory(all + device.most)),
+        reach: device.map_or(balloon.reach, |device| Amount::Memory(all + device.most)),
         stops: Stops::Around {
             grain: BALLOON_GRAIN.into(),
             size: all.into(),
@@ -200,7 +200,7 @@ fn dimms(vm: &VmView) -> MethodState {
     // The stops are sizes that the guest can use, so the memory in the balloon is subtracted.
     let usable = usable(vm);
     let has = usable.get().unwrap_or_default();
-    let total = vm.memory.ceiling.get().unwrap_or_default();
+    let total = vm.memory.total.get().unwrap_or_default();
     let in_balloon = total.saturating_sub(has);
     let last = vm.can.sizes.last();
     let last = last.map_or(has, |last| last.saturating_sub(in_balloon));
@@ -224,9 +224,9 @@ fn dimms(vm: &VmView) -> MethodState {
     MethodState {
         method: Method::Dimm,
         capability: vm.can.dimm.clone(),
-        position: vm.memory.ceiling.clone().map(Amount::Memory),
+        position: vm.memory.total.clone().map(Amount::Memory),
         allocation: usable.map(Amount::Memory),
-        ceiling: Amount::Memory(last.max(has)),
+        reach: Amount::Memory(last.max(has)),
         stops,
         grow_at_most,
         shrink_at_most: Some(Resource::Memory.amount(most_back)),

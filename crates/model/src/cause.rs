@@ -184,7 +184,8 @@ pub enum FixedBy {
 /// The missing part of the handover of a guest to this agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum HandOverGap {
+#[schemars(rename = "HandOverGap")]
+pub enum HandOverObstacle {
     /// The agent has not read the shared data of the guest.
     NotRead,
     /// The agent is reading the shared data of the guest.

@@ -48,7 +48,7 @@ pub struct Failover {
     /// Where the guests of each node would start, as sentences.
     #[serde(default)]
     pub moves: Vec<String>,
-    /// The commands that close the gaps, or narrow them. They work on any node.
+    /// The commands that free the lacking memory, or a part of it. They work on any node.
     pub next: Vec<NextCommand>,
     /// The guests that count in full, and what is not checked, as sentences. They name no guest.
     pub notes: Vec<String>,
@@ -78,7 +78,7 @@ pub struct NodeLoss {
     /// Whether the node is online. Of an offline node, only the HA guests that wait for their recovery count.
     pub online: bool,
     /// The reason why no memory is reclaimed on this node; null if its agent works.
-    pub agent: Option<AgentGap>,
+    pub agent: Option<AgentObstacle>,
     /// The answer for the guests that high availability restarts.
     pub ha: Takeover,
     /// The answer for all running guests.
@@ -88,7 +88,8 @@ pub struct NodeLoss {
 /// The reason why the agent of a node does not count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum AgentGap {
+#[schemars(rename = "AgentGap")]
+pub enum AgentObstacle {
     /// No agent has reported, or only a dry run exists.
     Absent,
     /// The agent was stopped, or no longer reports.
@@ -157,7 +158,7 @@ pub struct Takeover {
     pub cannot_start: Vec<VmId>,
     /// A reason for `no` other than the amount of memory.
     pub obstacle: Option<FailoverObstacle>,
-    /// The VMs to opt in, to close the gap.
+    /// The VMs to opt in, to free the lacking memory.
     pub opt_in: Vec<VmId>,
     /// The guests to give the recommended size, to close the rest of it.
     pub make_smaller: Vec<VmId>,

@@ -80,7 +80,7 @@ pub use bound::{AdminLimits, Bound, Percentage, RelativeLimits};
 pub use capability::{Capabilities, Capability, Setting, Start};
 pub use capability_cause::CapabilityCause;
 pub use cause::{
-    BudgetUnit, FixedBy, GrowthLimit, HandOverGap, MethodObstacle, Missing, NoAnswer, Per,
+    BudgetUnit, FixedBy, GrowthLimit, HandOverObstacle, MethodObstacle, Missing, NoAnswer, Per,
     ReclaimCause,
 };
 pub use cluster::{ClusterFindings, VmPresence};
@@ -133,11 +133,11 @@ pub use pressure::{MemoryActivity, PressureGauge, is_little_available};
 pub use problem::{Problem, ProblemEnd};
 pub use program::{Argv, ProgramAnswer, ProgramQuestion, command_line};
 pub use quantity::{Cores, Mib, Percent, QuantityError, Ratio};
-pub use reading::{LONGEST_GAP, Reading, Source};
+pub use reading::{LONGEST_INTERRUPTION, Reading, Source};
 pub use reason::{Reason, RecentNeed};
 pub use release_warning::{ReleaseWarning, Released};
 pub use resizing::{GuestReach, LeftOut, Reach, SizesSet};
-pub use scaling_range::{Gap, ScalingRange};
+pub use scaling_range::{Hindrance, ScalingRange};
 pub use schedule::{CurrentSettings, Days, Overrides, TimeOfDay, Window, Zone};
 pub use select::{Candidate, Chosen, Membership, Select, Selector, TrustTags, VmPattern};
 pub use settings::{

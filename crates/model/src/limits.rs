@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn without_limits_of_the_admin_the_configuration_is_the_ceiling() {
+    fn without_limits_of_the_admin_the_configuration_is_the_maximum() {
         let settings = VmSettings::default();
         let memory = |configured| {
             let limits = Limits::new(&settings, &configured);
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_without_cores_has_its_cpu_limit_as_the_ceiling() {
+    fn a_container_without_cores_has_its_cpu_limit_as_the_maximum() {
         let most = |cores, cpulimit| {
             let container = ConfiguredOptions {
                 kind: GuestKind::Lxc,

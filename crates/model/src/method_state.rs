@@ -21,7 +21,8 @@ pub struct MethodState {
     /// The size that the guest can use at this position: online vCPUs, memory outside of the balloon.
     pub allocation: Reading<Amount>,
     /// The largest size that the running guest can have with this method.
-    pub ceiling: Amount,
+    #[serde(rename = "ceiling")]
+    pub reach: Amount,
     /// The sizes at which the method can stop.
     pub stops: Stops,
     /// The largest scale-up in one change; `None` means no limit.
@@ -47,12 +48,13 @@ pub enum Stops {
         size: Size,
     },
     /// Every multiple of `grain`, except those between `from` and `to`.
-    WithGap {
-        /// The step outside of the gap.
+    #[serde(rename = "WithGap")]
+    Skipping {
+        /// The step outside of the skipped sizes.
         grain: Size,
-        /// The last stop below the gap.
+        /// The last stop below them.
         from: Size,
-        /// The first stop above the gap.
+        /// The first stop above them.
         to: Size,
     },
     /// Only the sizes that DIMMs can reach, without the memory that the guest cannot use.
@@ -77,7 +79,7 @@ impl Stops {
             Self::Around { grain, size: stop } => {
                 *stop + Self::Every(*grain).stop_at_least(size - *stop)
             }
-            Self::WithGap { grain, from, to } => match Self::Every(*grain).stop_at_least(size) {
+            Self::Skipping { grain, from, to } => match Self::Every(*grain).stop_at_least(size) {
                 stop if is_between(stop, *from, *to) => *to,
                 stop => stop,
             },
@@ -96,7 +98,7 @@ impl Stops {
             Self::Around { grain, size: stop } => {
                 *stop + Self::Every(*grain).stop_at_most(size - *stop)
             }
-            Self::WithGap { grain, from, to } => match Self::Every(*grain).stop_at_most(size) {
+            Self::Skipping { grain, from, to } => match Self::Every(*grain).stop_at_most(size) {
                 stop if is_between(stop, *from, *to) => *from,
                 stop => stop,
             },
@@ -112,10 +114,10 @@ impl Stops {
     pub fn step_up(&self, size: Size) -> Size {
         match self {
             Self::Every(grain) | Self::Around { grain, .. } => *grain,
-            Self::WithGap { grain, from, to } if is_between(size + *grain, *from, *to) => {
+            Self::Skipping { grain, from, to } if is_between(size + *grain, *from, *to) => {
                 *to - size
             }
-            Self::WithGap { grain, .. } => *grain,
+            Self::Skipping { grain, .. } => *grain,
             Self::At { .. } => positive(self.stop_at_least(size + BEYOND) - size),
         }
     }
@@ -124,10 +126,10 @@ impl Stops {
     pub fn step_down(&self, size: Size) -> Size {
         match self {
             Self::Every(grain) | Self::Around { grain, .. } => *grain,
-            Self::WithGap { grain, from, to } if is_between(size - *grain, *from, *to) => {
+            Self::Skipping { grain, from, to } if is_between(size - *grain, *from, *to) => {
                 size - *from
             }
-            Self::WithGap { grain, .. } => *grain,
+            Self::Skipping { grain, .. } => *grain,
             Self::At { .. } => positive(size - self.stop_at_most(size - BEYOND)),
         }
     }
@@ -135,7 +137,9 @@ impl Stops {
     /// The smallest step at any size. Policies compare sizes by this step.
     pub fn finest_step(&self) -> Size {
         match self {
-            Self::Every(grain) | Self::Around { grain, .. } | Self::WithGap { grain, .. } => *grain,
+            Self::Every(grain) | Self::Around { grain, .. } | Self::Skipping { grain, .. } => {
+                *grain
+            }
             Self::At { totals, unusable } => {
                 let (totals, stop) = usable(totals, *unusable);
                 let steps = totals

@@ -216,7 +216,7 @@ pub struct Verdict {
     pub method: Option<Method>,
     /// The minimum, in whole steps of the method.
     pub min: Option<Amount>,
-    /// The maximum: from the settings, or the ceiling before a power cycle.
+    /// The maximum: from the settings, or the most that the method reaches before a power cycle.
     pub max: Option<Amount>,
     /// The size that the policy wants, before limits, holds and the node's capacity; `None` if the policy did not run.
     pub wanted: Option<Amount>,

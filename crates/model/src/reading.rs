@@ -10,7 +10,7 @@ use super::Moment;
 
 /// The longest time between two readings that does not interrupt the observation of a guest. A restart of the agent and
 /// a short backup take less.
-pub const LONGEST_GAP: Duration = Duration::from_secs(300);
+pub const LONGEST_INTERRUPTION: Duration = Duration::from_secs(300);
 
 /// The source of a reading.
 #[derive(

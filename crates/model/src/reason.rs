@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Amount, BudgetUnit, FixedBy, GrowthLimit, HandOverGap, Method, MethodObstacle, Mib, Missing,
-    Mode, Moment, NoAnswer, NodeName, Per, Percent, ReclaimCause, Resource,
+    Amount, BudgetUnit, FixedBy, GrowthLimit, HandOverObstacle, Method, MethodObstacle, Mib,
+    Missing, Mode, Moment, NoAnswer, NodeName, Per, Percent, ReclaimCause, Resource,
 };
 
 /// The reason for a change, or for no change.
@@ -441,7 +441,7 @@ pub enum Reason {
     /// The guest came from another node, and the handover between the agents is not complete.
     HandOver {
         /// The missing part.
-        why: HandOverGap,
+        why: HandOverObstacle,
     },
     /// The release of the guest is not finished.
     Releasing {

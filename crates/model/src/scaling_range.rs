@@ -28,17 +28,19 @@ pub struct ScalingRange {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_test: bool,
     /// What separates the two ranges.
-    pub gap: Option<Gap>,
+    #[serde(rename = "gap")]
+    pub hindrance: Option<Hindrance>,
     /// Whether somebody should act.
     pub needs_attention: bool,
-    /// All of this in one line, with the step that closes the gap.
+    /// All of this in one line, with the step that removes the hindrance.
     pub text: String,
 }
 
 /// The reason why a guest does not scale as its limits ask.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "code", rename_all = "snake_case")]
-pub enum Gap {
+#[schemars(rename = "Gap")]
+pub enum Hindrance {
     /// The VM lacks options that `prepare` sets.
     NotPrepared {
         /// The largest size with these options.
@@ -109,10 +111,12 @@ impl ScalingRange {
     /// Adds that the guest `vm` has ignored plugged vCPUs, which only the running agent knows. A pending power cycle can
     /// already be the remedy.
     pub fn note_offline_vcpus(&mut self, vm: VmId, is_windows: bool) {
-        if self.resource == Resource::Cpu && !matches!(self.gap, Some(Gap::PowerCycle { .. })) {
+        if self.resource == Resource::Cpu
+            && !matches!(self.hindrance, Some(Hindrance::PowerCycle { .. }))
+        {
             self.most = self.most.min(self.size);
             self.least = self.most;
-            self.gap = Some(Gap::OfflineVcpus);
+            self.hindrance = Some(Hindrance::OfflineVcpus);
             self.needs_udev_rule = !is_windows;
             self.needs_attention = true;
             self.text = self.sentence(vm);

@@ -1,7 +1,7 @@
 //! The schedule: windows of the week with other limits, another mode or another policy.
 //!
 //! Windows use the node's time zone. A window opens and closes once on each of its days, also when daylight saving time
-//! begins or ends: if a time occurs twice, the first one counts; a time in the skipped hour moves to after the gap.
+//! begins or ends: if a time occurs twice, the first one counts; a time in the skipped hour moves to after that hour.
 
 use std::borrow::Cow;
 use std::fmt;

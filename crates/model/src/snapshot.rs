@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Amount, BudgetUse, ByHand, Candidate, Capabilities, ConfiguredOptions, Cores, GuestKind,
-    HandOverGap, Hint, Membership, MemoryDemand, Method, MethodState, Mib, Moment, NodeName,
+    HandOverObstacle, Hint, Membership, MemoryDemand, Method, MethodState, Mib, Moment, NodeName,
     Percent, ProgramAnswer, Reading, Resource, UserLimits, VirtioMem, VmId, VmName,
 };
 
@@ -105,7 +105,7 @@ pub enum Hold {
     /// The handover from the agent of another node is not complete.
     HandOver {
         /// The missing part.
-        why: HandOverGap,
+        why: HandOverObstacle,
     },
     /// The release of the guest is not finished.
     Release {
@@ -277,12 +277,13 @@ impl VmView {
     }
 }
 
-/// The CPU of a guest: ceiling, allocation and usage.
+/// The CPU of a guest: most vCPUs, allocation and usage.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct CpuView {
     /// The largest useful number of vCPUs before a power cycle: sockets × cores, or the number of node CPUs to which
     /// the VM is bound.
-    pub ceiling: u32,
+    #[serde(rename = "ceiling")]
+    pub most_vcpus: u32,
     /// vCPUs according to the active configuration.
     pub configured: u32,
     /// The vCPUs that are plugged in QEMU.
@@ -345,13 +346,14 @@ pub struct RunningChange {
     pub to: Amount,
 }
 
-/// The memory of a guest: ceiling, allocation and need.
+/// The memory of a guest: total, allocation and need.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct MemoryView {
     /// `memory` of the active configuration: the upper end of the balloon.
     pub configured: Mib,
     /// The most memory that QEMU gives the guest, including plugged DIMMs, but without virtio-mem.
-    pub ceiling: Reading<Mib>,
+    #[serde(rename = "ceiling")]
+    pub total: Reading<Mib>,
     /// The balloon.
     pub balloon: Balloon,
     /// The virtio-mem device, if the last answer of QEMU had one.
@@ -395,7 +397,7 @@ impl MemoryView {
         let own = if self.balloon.device {
             &self.balloon.actual
         } else {
-            &self.ceiling
+            &self.total
         };
         own.as_ref().map(|size| *size + self.plugged_growth())
     }
@@ -413,7 +415,7 @@ impl MemoryView {
 
     /// Whether the balloon is known to hold nothing.
     pub fn is_balloon_empty(&self) -> bool {
-        let sizes = self.balloon.actual.get().zip(self.ceiling.get());
+        let sizes = self.balloon.actual.get().zip(self.total.get());
         sizes.is_some_and(|(actual, all)| actual >= all)
     }
 

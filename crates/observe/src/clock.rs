@@ -88,7 +88,7 @@ impl TimePoint {
         self.shift(&mut view.cpu.vcpus);
         self.shift(&mut view.cpu.limit);
         self.shift(&mut view.cpu.usage);
-        self.shift(&mut view.memory.ceiling);
+        self.shift(&mut view.memory.total);
         self.shift(&mut view.memory.balloon.actual);
         self.shift(&mut view.memory.resident);
         self.shift(&mut view.memory.touched);

@@ -343,7 +343,7 @@ impl WatchedContainer {
             view.uptime = Reading::known(point.own.since(started), point.own, Source::Cgroup);
         }
         view.cpu.vcpus = to_reading(group.cpus(), point.own);
-        view.cpu.ceiling = host.cpus;
+        view.cpu.most_vcpus = host.cpus;
         view.cpu.limit = to_reading(group.common.cpu_limit(), point.own);
         if let Some(limit) = view.cpu.limit.get() {
             self.meter.under_limit(limit);
@@ -354,7 +354,7 @@ impl WatchedContainer {
 
     /// Adds the memory limit, the occupied memory and the need to `view`.
     fn fill_memory(&mut self, view: &mut VmView, group: &ContainerCgroup, point: TimePoint) {
-        view.memory.ceiling = match group.memory_limit() {
+        view.memory.total = match group.memory_limit() {
             Ok(Some(limit)) => Reading::known(limit, point.own, Source::Cgroup),
             Ok(None) => Reading::unknown("the container runs without a memory limit"),
             Err(e) => Reading::unknown(e.to_string()),
@@ -380,7 +380,7 @@ impl WatchedContainer {
     /// Adds to `view` how much the container reads again from its disks while its cache is full.
     fn fill_cache_misses(&mut self, view: &mut VmView, group: &ContainerCgroup, point: TimePoint) {
         const PAGE: u64 = 4096;
-        let (Some((_, memory)), Some(size)) = (self.memory, view.memory.ceiling.get()) else {
+        let (Some((_, memory)), Some(size)) = (self.memory, view.memory.total.get()) else {
             return;
         };
         let misses = &mut self.cache_misses;

@@ -461,7 +461,7 @@ pub(super) fn unmeasured_view(
         methods: Vec::new(),
         cpu: CpuView {
             // The VM would not start with more `vcpus` than its pending cores.
-            ceiling: config.useful_vcpus().min(config.next().max_vcpus()),
+            most_vcpus: config.useful_vcpus().min(config.next().max_vcpus()),
             configured: config.plugged_vcpus(),
             vcpus: Reading::unknown(unknown),
             idle: 0,
@@ -472,7 +472,7 @@ pub(super) fn unmeasured_view(
         },
         memory: MemoryView {
             configured: config.memory,
-            ceiling: Reading::unknown(unknown),
+            total: Reading::unknown(unknown),
             balloon: Balloon {
                 is_filled_at_boot: config.is_windows(),
                 deflates_on_oom: false,

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use vm_autoscale_cluster::{SharedFiles, virtio_mem_support};
 use vm_autoscale_model::{
-    Actor, AdminLimits, Amount, ConfiguredOptions, Correction, CpuMethod, FailedPlug, Gap,
-    GrowthRange, GuestKind, GuestReach, LastBoot, Limits, MemoryMethod, Method, Mib, Mode, Moment,
+    Actor, AdminLimits, Amount, ConfiguredOptions, Correction, CpuMethod, FailedPlug, GrowthRange,
+    GuestKind, GuestReach, Hindrance, LastBoot, Limits, MemoryMethod, Method, Mib, Mode, Moment,
     PlugFault, Resource, Selection, UserLimits, VmSettings,
 };
 use vm_autoscale_observe::{Inspection, VmReadings};
@@ -110,13 +110,13 @@ impl Assessment {
         let blocked = |why: &str| {
             (
                 Resource::Memory,
-                Gap::Blocked {
+                Hindrance::Blocked {
                     why: why.to_owned(),
                 },
             )
         };
-        let mut gaps = Vec::from_iter(advised.driver_obstacle.map(blocked));
-        let automatic = adviser.automatic(limits.clone(), &mut gaps)?;
+        let mut hindrances = Vec::from_iter(advised.driver_obstacle.map(blocked));
+        let automatic = adviser.automatic(limits.clone(), &mut hindrances)?;
 
         let own = &advised.own;
         let failed_plug =
@@ -125,12 +125,12 @@ impl Assessment {
             let why = failed.fault.to_string();
             let can_visit = has_guest_agent(&guest.config) && own.guest_agent.onlines_vcpus();
             let stays_offline = failed.fault == PlugFault::Offline && !can_visit;
-            gaps.push((
+            hindrances.push((
                 Resource::Memory,
                 if failed.is_lasting || stays_offline {
-                    Gap::UnusedVirtioMem { why }
+                    Hindrance::UnusedVirtioMem { why }
                 } else {
-                    Gap::Unknown { why }
+                    Hindrance::Unknown { why }
                 },
             ));
         }
@@ -155,7 +155,7 @@ impl Assessment {
             has_own_limits,
             onlines_vcpus: has_guest_agent(&guest.config) && own.guest_agent.onlines_vcpus(),
             shrinks_always: Resource::ALL.into_iter().filter(shrinks_always).collect(),
-            automatic: gaps,
+            automatic: hindrances,
             has_failed_plug: failed_plug.is_some_and(|it| it.fault != PlugFault::Untested),
             short_range: short_range(inputs, own, &adviser.next)?,
             is_ceiling_too_high: ceiling::is_too_high(inputs, &adviser.next)?,
@@ -178,12 +178,12 @@ impl Assessment {
     }
 }
 
-/// The gap of a guest with the settings `own` and the options `next`, if the node cannot back its maximum.
+/// The hindrance of a guest with the settings `own` and the options `next`, if the node cannot back its maximum.
 fn short_range<F>(
     inputs: &Inputs<'_, F>,
     own: &VmSettings,
     next: &ConfiguredOptions,
-) -> Result<Option<Gap>, Refusal> {
+) -> Result<Option<Hindrance>, Refusal> {
     let max = Limits::widest(own, next).memory_max;
     if max <= next.most_memory() {
         return Ok(None);
@@ -191,7 +191,7 @@ fn short_range<F>(
     let account = inputs.memory()?.as_ref().ok();
     Ok(account.and_then(|account| {
         let most = next.unprepared().most_memory() + *account.short_ranges.get(&inputs.guest.vm)?;
-        (most < max).then_some(Gap::NodeLacksMemory {
+        (most < max).then_some(Hindrance::NodeLacksMemory {
             most: most.as_f64(),
             has_vms_without_range: account.has_vms_without_range,
         })
@@ -341,11 +341,11 @@ impl<F: SharedFiles> Adviser<'_, F> {
             && !own.shrinks_always(resource, &self.next, &self.inputs.settings.ledger)
     }
 
-    /// The next change that the agent has to make by itself. Adds the resources that lack options to `gaps`.
+    /// The next change that the agent has to make by itself. Adds the resources that lack options to `hindrances`.
     fn automatic(
         &self,
         mut limits: UserLimits,
-        gaps: &mut Vec<(Resource, Gap)>,
+        hindrances: &mut Vec<(Resource, Hindrance)>,
     ) -> Result<Option<Automatic>, Refusal> {
         let Inputs {
             guest, settings, ..
@@ -363,7 +363,7 @@ impl<F: SharedFiles> Adviser<'_, F> {
             return Ok(None);
         }
         if self.preparation.is_withheld() {
-            gaps.extend(Resource::ALL.map(|resource| (resource, Gap::PreparationDue)));
+            hindrances.extend(Resource::ALL.map(|resource| (resource, Hindrance::PreparationDue)));
             return Ok(None);
         }
         if !is_managed {
@@ -377,7 +377,7 @@ impl<F: SharedFiles> Adviser<'_, F> {
             && exclusion.is_none()
             && let Some((resource, follow)) = self.follow_edit(&limits)?
         {
-            gaps.push((resource, Gap::PreparationDue));
+            hindrances.push((resource, Hindrance::PreparationDue));
             return Ok(Some(follow));
         }
         if let Some(edit) = self.preparation.size_edit(Resource::Memory)
@@ -399,7 +399,7 @@ impl<F: SharedFiles> Adviser<'_, F> {
                 "Windows has not used its DIMMs, so the agent has taken memory hotplug back; `vm-autoscale prepare {} --yes` tries again",
                 guest.vm
             );
-            gaps.push((Resource::Memory, Gap::Blocked { why }));
+            hindrances.push((Resource::Memory, Hindrance::Blocked { why }));
         }
         if mode != Mode::Auto {
             return Ok(None);
@@ -423,7 +423,7 @@ impl<F: SharedFiles> Adviser<'_, F> {
                 format!("it is a template, which is prepared only if you name it: `vm-autoscale prepare {vm} --yes`")
             })
         });
-        let mut due = self.due(&limits, exclusion, gaps)?;
+        let mut due = self.due(&limits, exclusion, hindrances)?;
         if has_failed_dimms {
             due.remove(&Resource::Memory);
         }
@@ -438,12 +438,12 @@ impl<F: SharedFiles> Adviser<'_, F> {
     }
 
     /// The resources that the agent has to prepare: with `prepare: true` those with new limits or a lost range, and always a lowered
-    /// ceiling that may fit now. Each has its new [`repeated`](vm_autoscale_preparation::PreparedRange::repeated). Adds those that lack options to `gaps`.
+    /// ceiling that may fit now. Each has its new [`repeated`](vm_autoscale_preparation::PreparedRange::repeated). Adds those that lack options to `hindrances`.
     fn due(
         &self,
         limits: &UserLimits,
         exclusion: Option<String>,
-        gaps: &mut Vec<(Resource, Gap)>,
+        hindrances: &mut Vec<(Resource, Hindrance)>,
     ) -> Result<BTreeMap<Resource, Vec<Moment>>, Refusal> {
         let recorded = self.preparation.ranges();
         let lowered = |resource| recorded.get(&resource)?.lowered.as_ref();
@@ -455,11 +455,11 @@ impl<F: SharedFiles> Adviser<'_, F> {
         let all = self.advise(limits, true, &Resource::ALL)?;
         let advice = &all.found.advice;
         if let Some(why) = exclusion {
-            gaps.extend(
+            hindrances.extend(
                 advice
                     .resources
                     .iter()
-                    .map(|resource| (*resource, Gap::Blocked { why: why.clone() })),
+                    .map(|resource| (*resource, Hindrance::Blocked { why: why.clone() })),
             );
             return Ok(BTreeMap::new());
         }
@@ -492,9 +492,9 @@ impl<F: SharedFiles> Adviser<'_, F> {
             let is_intact = reach::top(advice.growth_at_next_start, resource) > size
                 || lowered(resource).is_some();
             if due.contains_key(&resource) {
-                gaps.push((resource, Gap::PreparationDue));
+                hindrances.push((resource, Hindrance::PreparationDue));
             } else if self.settings.prepare && !is_intact {
-                gaps.push((resource, Gap::PreparationReverted));
+                hindrances.push((resource, Hindrance::PreparationReverted));
             }
         }
         Ok(due)

@@ -1,10 +1,10 @@
 //! Compares the range that the limits of a guest ask for with the one that it can reach: now, after its next power cycle,
-//! and once it is prepared. The first of these steps that gains something closes the gap.
+//! and once it is prepared. The first of these steps that gains something removes the hindrance.
 
 use vm_autoscale_model::{
-    Amount, Capability, CapabilityCause, ConfiguredOptions, Cores, CpuMethod, Gap, GrowthRange,
-    GuestKind, GuestReach, Limits, MemoryMethod, Method, Mib, Mode, Reach, Resource, ScalingRange,
-    Span, VmSettings, vcpus_for_memory,
+    Amount, Capability, CapabilityCause, ConfiguredOptions, Cores, CpuMethod, GrowthRange,
+    GuestKind, GuestReach, Hindrance, Limits, MemoryMethod, Method, Mib, Mode, Reach, Resource,
+    ScalingRange, Span, VmSettings, vcpus_for_memory,
 };
 use vm_autoscale_observe::Inspection;
 use vm_autoscale_pve::Hotplug;
@@ -26,11 +26,11 @@ pub(super) struct Guest<'a> {
     /// The resources that shrink also on a node with free capacity.
     pub(super) shrinks_always: Vec<Resource>,
     /// What `prepare: true` does about the resources that lack options.
-    pub(super) automatic: Vec<(Resource, Gap)>,
+    pub(super) automatic: Vec<(Resource, Hindrance)>,
     /// See [`crate::ceiling::is_too_high`].
     pub(super) is_ceiling_too_high: bool,
-    /// The gap of a memory range that only the node cannot back.
-    pub(super) short_range: Option<Gap>,
+    /// The hindrance of a memory range that only the node cannot back.
+    pub(super) short_range: Option<Hindrance>,
     /// Whether the running guest does not use the memory of its virtio-mem device.
     pub(super) has_failed_plug: bool,
 }
@@ -59,9 +59,9 @@ impl Guest<'_> {
 
     /// Lowers the range of the `cpu` to the vCPUs that the range of the `memory` allows.
     fn follow_memory(&self, cpu: &mut ScalingRange, memory: &ScalingRange) {
-        let counts_on = match memory.gap {
-            Some(Gap::Unknown { .. }) => return,
-            Some(Gap::NodeLacksMemory { most, .. }) => most,
+        let counts_on = match memory.hindrance {
+            Some(Hindrance::Unknown { .. }) => return,
+            Some(Hindrance::NodeLacksMemory { most, .. }) => most,
             _ => memory.most,
         };
         let adds_vcpus = !self
@@ -70,9 +70,9 @@ impl Guest<'_> {
         let max = self.own.memory_that_vcpus_follow(&self.next);
         let most = max.and_then(|max| vcpus_for_memory(&self.next, Mib::from_f64(counts_on), max));
         let most = most.map_or(cpu.most, |most| most.as_f64().max(cpu.min));
-        if cpu.gap.is_none() && adds_vcpus && most < cpu.most {
+        if cpu.hindrance.is_none() && adds_vcpus && most < cpu.most {
             cpu.most = most;
-            cpu.gap = Some(Gap::FollowsMemory { memory: counts_on });
+            cpu.hindrance = Some(Hindrance::FollowsMemory { memory: counts_on });
             cpu.text = cpu.sentence(self.found.vmid);
         }
     }
@@ -256,31 +256,33 @@ impl Guest<'_> {
                 && !self.found.running
                 && self.next.virtio_mem > Mib::ZERO
                 && self.own.uses(Method::VirtioMem, &self.next),
-            gap: None,
+            hindrance: None,
             needs_attention: false,
             text: String::new(),
         };
-        range.gap = self.gap(&range);
+        range.hindrance = self.hindrance(&range);
         let lacks = is_asked && most < max;
         let is_percentage = match resource {
             Resource::Cpu => self.own.relative.cpu_max.is_some(),
             Resource::Memory => self.own.relative.memory_max.is_some(),
         };
-        range.needs_attention = match range.gap {
+        range.needs_attention = match range.hindrance {
             Some(
-                Gap::PowerCycle { .. }
-                | Gap::PreparationReverted
-                | Gap::MaxBelowSize
-                | Gap::AmbiguousLimit { .. }
-                | Gap::CeilingTooHigh,
+                Hindrance::PowerCycle { .. }
+                | Hindrance::PreparationReverted
+                | Hindrance::MaxBelowSize
+                | Hindrance::AmbiguousLimit { .. }
+                | Hindrance::CeilingTooHigh,
             ) => true,
-            Some(Gap::NotPrepared { .. } | Gap::PreparationDue | Gap::UnusedVirtioMem { .. }) => {
-                lacks
-            }
-            Some(Gap::NodeLacksMemory { .. }) => self.has_own_limits,
-            Some(Gap::FixedCores) => lacks && self.has_own_limits,
+            Some(
+                Hindrance::NotPrepared { .. }
+                | Hindrance::PreparationDue
+                | Hindrance::UnusedVirtioMem { .. },
+            ) => lacks,
+            Some(Hindrance::NodeLacksMemory { .. }) => self.has_own_limits,
+            Some(Hindrance::FixedCores) => lacks && self.has_own_limits,
             // A percentage in a profile asks only for what each guest can do.
-            Some(Gap::Blocked { .. } | Gap::NeedsCpuLimit) => {
+            Some(Hindrance::Blocked { .. } | Hindrance::NeedsCpuLimit) => {
                 lacks && (self.has_own_limits || !is_percentage)
             }
             _ => false,
@@ -289,24 +291,24 @@ impl Guest<'_> {
         range
     }
 
-    fn gap(&self, range: &ScalingRange) -> Option<Gap> {
+    fn hindrance(&self, range: &ScalingRange) -> Option<Hindrance> {
         let resource = range.resource;
         let advice = &self.found.advice;
         if resource == Resource::Memory && self.is_ceiling_too_high {
-            return Some(Gap::CeilingTooHigh);
+            return Some(Hindrance::CeilingTooHigh);
         }
         if let Some(limit) = self.own.ambiguous.of(resource) {
-            return Some(Gap::AmbiguousLimit { limit });
+            return Some(Hindrance::AmbiguousLimit { limit });
         }
         if self.is_off(resource) {
-            return Some(Gap::MethodOff);
+            return Some(Hindrance::MethodOff);
         }
         let automatic = self.automatic.iter().find(|(of, _)| *of == resource);
-        if let Some((_, gap)) = automatic {
-            return Some(gap.clone());
+        if let Some((_, hindrance)) = automatic {
+            return Some(hindrance.clone());
         }
         if let Some(why) = self.unread(resource) {
-            return Some(Gap::Unknown {
+            return Some(Hindrance::Unknown {
                 why: why.to_string(),
             });
         }
@@ -315,14 +317,14 @@ impl Guest<'_> {
         let tolerance = if resource == Resource::Cpu { 1.0 } else { 16.0 };
         if range.most + tolerance > range.max && !is_fixed {
             if self.own.mode != Mode::Auto {
-                return Some(Gap::NotAutomatic);
+                return Some(Hindrance::NotAutomatic);
             }
             let of_node = self
                 .short_range
                 .clone()
                 .filter(|_| resource == Resource::Memory);
             return (range.max < range.size)
-                .then_some(Gap::MaxBelowSize)
+                .then_some(Hindrance::MaxBelowSize)
                 .or(of_node);
         }
 
@@ -331,7 +333,7 @@ impl Guest<'_> {
             .min(range.max);
         let prepared = top(advice.growth, resource).unwrap_or(next).min(range.max);
         if prepared > next.max(range.most) {
-            return Some(Gap::NotPrepared {
+            return Some(Hindrance::NotPrepared {
                 then: prepared,
                 is_prepare_set: self.own.prepare,
             });
@@ -340,9 +342,9 @@ impl Guest<'_> {
             && self.gains_at_next_start(resource)
             && (next > range.most || is_fixed)
         {
-            return Some(Gap::PowerCycle { then: next });
+            return Some(Hindrance::PowerCycle { then: next });
         }
-        Some(self.lasting_gap(range))
+        Some(self.lasting_hindrance(range))
     }
 
     /// Whether pending options give the VM a higher ceiling or a further method for `resource`.
@@ -367,8 +369,8 @@ impl Guest<'_> {
             }
     }
 
-    /// The gap that neither a preparation with these settings nor a power cycle closes.
-    fn lasting_gap(&self, range: &ScalingRange) -> Gap {
+    /// The hindrance that neither a preparation with these settings nor a power cycle removes.
+    fn lasting_hindrance(&self, range: &ScalingRange) -> Hindrance {
         let resource = range.resource;
         let found = self.found;
         let wants_more = range.most < range.max;
@@ -378,7 +380,7 @@ impl Guest<'_> {
             && found.config.is_windows()
             && self.own.cpu.method != CpuMethod::Cpulimit
         {
-            return Gap::NeedsCpuLimit;
+            return Hindrance::NeedsCpuLimit;
         }
         let refusal = found
             .advice
@@ -387,7 +389,7 @@ impl Guest<'_> {
             .filter(|_| wants_more)
             .cloned();
         if let Some(why) = refusal.or(self.obstacle(resource).map(ToString::to_string)) {
-            return Gap::Blocked { why };
+            return Hindrance::Blocked { why };
         }
         let has_cores = self.configured.cores.is_some();
         let why = match (found.kind, self.methods(resource).next()) {
@@ -395,7 +397,7 @@ impl Guest<'_> {
                 "`cpu.method: vcpus` does not raise its cpulimit; use `auto`"
             }
             (GuestKind::Lxc, None) if !is_cpu => "memory.method names a method of VMs",
-            (GuestKind::Lxc, None) if wants_more && has_cores => return Gap::FixedCores,
+            (GuestKind::Lxc, None) if wants_more && has_cores => return Hindrance::FixedCores,
             (GuestKind::Lxc, None) => "the container has no cpulimit to raise",
             (GuestKind::Lxc, Some((Method::ContainerCpuLimit, _))) if has_cores => {
                 "its CPU limit ends at its cores; raise them with `pct set --cores`"
@@ -406,7 +408,7 @@ impl Guest<'_> {
             }
             _ => "its memory options allow no more; see `vm-autoscale prepare`",
         };
-        Gap::Blocked {
+        Hindrance::Blocked {
             why: why.to_owned(),
         }
     }

@@ -25,7 +25,7 @@ use vm_autoscale_model::{NodeName, VmId};
 /// not enough.
 const CONFIG_TRIES: u32 = 10;
 
-/// The pause between these attempts. All pauses together take 18 ms, many times the longest gap between two renames.
+/// The pause between these attempts. All pauses together take 18 ms, many times the longest time between two renames.
 const CONFIG_PAUSE: Duration = Duration::from_millis(2);
 
 /// An error of the cluster file system.

@@ -17,10 +17,10 @@ use serde::{Deserialize, Serialize};
 use vm_autoscale_host::ReadError;
 use vm_autoscale_host::file::read_own;
 use vm_autoscale_model::{
-    Actor, Allow, Amount, Capabilities, ChangeResult, Cores, Figures, Format, Gap, GuestKind, Hint,
-    KnownPeak, LastBoot, MemoryCapacity, MemoryTarget, Method, Mib, Moment, NodeName, OpenWindow,
-    Outlook, Pause, Plan, Problem, Reading, Reason, Resource, ScalingRange, SizeBound, SmallCache,
-    Snapshot, Stored, UserLimits, Verdict, VmId, VmName,
+    Actor, Allow, Amount, Capabilities, ChangeResult, Cores, Figures, Format, GuestKind, Hindrance,
+    Hint, KnownPeak, LastBoot, MemoryCapacity, MemoryTarget, Method, Mib, Moment, NodeName,
+    OpenWindow, Outlook, Pause, Plan, Problem, Reading, Reason, Resource, ScalingRange, SizeBound,
+    SmallCache, Snapshot, Stored, UserLimits, Verdict, VmId, VmName,
 };
 
 pub use recommendation::Recommendation;
@@ -281,8 +281,8 @@ impl VmState {
             .filter(|need| need.value() > range.size)?;
         let is_pending = self.pending.iter().any(|option| option == "memory");
         let gets_ceiling = matches!(
-            range.gap,
-            None | Some(Gap::PowerCycle { .. } | Gap::PreparationDue)
+            range.hindrance,
+            None | Some(Hindrance::PowerCycle { .. } | Hindrance::PreparationDue)
         );
         (is_pending && !gets_ceiling).then(|| {
             let size = Resource::Memory.amount(range.size);

@@ -26,7 +26,7 @@ pub fn page(report: &NeedReport) -> Result<String, Error> {
         subject => words::subject(report),
         counts => words::counts(report),
         summary => words::summary(report),
-        gaps => words::gaps(report),
+        omissions => words::omissions(report),
         at => report.at.to_string(),
         version => env!("CARGO_PKG_VERSION"),
         starved => totals.starved,

@@ -18,7 +18,7 @@ use vm_autoscale_pve::{Pvesh, VmConfig};
 
 /// The samples are preferred if they cover this fraction of the records: they know the CPU limit, and leave backups out.
 const ENOUGH_SAMPLES: f64 = 0.9;
-/// A node records nothing while it reboots. A longer gap can be a time in which no guest had the VMID.
+/// A node records nothing while it reboots. A longer interruption can be a time in which no guest had the VMID.
 const LONGEST_REBOOT: Duration = Duration::from_secs(3600);
 
 /// The past of one resource.
@@ -50,16 +50,17 @@ pub(crate) struct Tenure {
 
 impl Tenure {
     /// The end of `records` that can belong to the guest. Proxmox VE keeps the records of a destroyed guest for the next
-    /// one with its VMID, so they end at a long gap, and at any gap after which the number of CPUs differs.
+    /// one with its VMID, so they end at a long interruption, and at any interruption after which the number of CPUs differs.
     pub(crate) fn own(self, records: &[CpuRecord], now: Moment) -> &[CpuRecord] {
         let length = |record: &CpuRecord| record.to.since(record.from);
         let is_foreign = |index: usize| {
             let (record, next) = (&records[index], records.get(index + 1));
-            let gap = next.map_or(now, |next| next.from).since(record.to);
+            let interruption = next.map_or(now, |next| next.from).since(record.to);
             // A step is missing if only a part of it is known.
             let step = length(record).max(next.map_or(Duration::ZERO, length));
             let is_resized = next.is_some_and(|next| (next.cpus - record.cpus).abs() >= 1.0);
-            let is_break = gap > LONGEST_REBOOT.max(step * 2) || (is_resized && !gap.is_zero());
+            let is_break = interruption > LONGEST_REBOOT.max(step * 2)
+                || (is_resized && !interruption.is_zero());
             record.from < self.earliest || (is_break && record.to < self.proven)
         };
         let last_foreign = (0..records.len()).rfind(|index| is_foreign(*index));

@@ -388,7 +388,7 @@ pub fn remarks(guest: &GuestNeed) -> Vec<String> {
 }
 
 /// The nodes and the data that the report lacks.
-pub fn gaps(report: &NeedReport) -> Vec<String> {
+pub fn omissions(report: &NeedReport) -> Vec<String> {
     let silent = report.unanswered.iter();
     let silent =
         silent.map(|silent| format!("Node {} did not answer: {}.", silent.node, silent.why));

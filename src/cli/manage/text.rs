@@ -5,7 +5,7 @@ use crate::cli::prepare::text::{power_cycle_due, shared_notes};
 use crate::cli::words::ranges;
 use vm_autoscale_api::Managed;
 use vm_autoscale_model::present::counted;
-use vm_autoscale_model::{Gap, ScalingRange, VmId};
+use vm_autoscale_model::{Hindrance, ScalingRange, VmId};
 
 pub(super) fn of_one(managed: &Managed) -> String {
     let vm = managed.vmid;
@@ -48,7 +48,7 @@ fn state(managed: &Managed) -> &'static str {
 fn findings(managed: &Managed, shown: fn(&ScalingRange) -> bool) -> String {
     let mut lines = Vec::new();
     for range in managed.reach.ranges.iter().filter(|range| shown(range)) {
-        let label = if range.gap == Some(Gap::MaxBelowSize) {
+        let label = if range.hindrance == Some(Hindrance::MaxBelowSize) {
             "Warning: "
         } else {
             ""
@@ -76,7 +76,7 @@ fn findings(managed: &Managed, shown: fn(&ScalingRange) -> bool) -> String {
 }
 
 fn waits_for_power_cycle(range: &ScalingRange) -> bool {
-    matches!(range.gap, Some(Gap::PowerCycle { .. }))
+    matches!(range.hindrance, Some(Hindrance::PowerCycle { .. }))
 }
 
 fn is_prepared(managed: &Managed) -> bool {

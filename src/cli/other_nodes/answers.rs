@@ -105,11 +105,11 @@ impl Answers {
 
     fn print_section(&mut self, node: &NodeName, text: &str) {
         if !text.is_empty() {
-            let gap = if self.has_text { "\n" } else { "" };
+            let separator = if self.has_text { "\n" } else { "" };
             let bold = Style::new().bold();
             let printed = match (self.shape, text.lines().count()) {
                 (Shape::ByNode, 1) => print_wrapped(&format!("{bold}{node}{bold:#}: {text}")),
-                _ => print(&format!("{gap}{bold}== {node} =={bold:#}\n{text}")),
+                _ => print(&format!("{separator}{bold}== {node} =={bold:#}\n{text}")),
             };
             (self.has_text, self.exit) = (true, worse(self.exit, printed));
         }

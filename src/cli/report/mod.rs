@@ -70,7 +70,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     }
 
     let exit = if args.csv {
-        words::gaps(&report).iter().for_each(print_stderr);
+        words::omissions(&report).iter().for_each(print_stderr);
         print(&csv(&report))
     } else {
         show(format, &report, || match report.guests.as_slice() {

@@ -25,7 +25,7 @@ pub(super) fn all_guests(report: &NeedReport, width: usize) -> String {
     let failover_steps = steps(report.failover.iter().flat_map(|failover| &failover.next));
     let Some(first) = report.guests.first() else {
         return lines([format!("{}.", words::subject(report))])
-            + &lines(words::gaps(report))
+            + &lines(words::omissions(report))
             + &super::failover::text(report)
             + &failover_steps;
     };
@@ -54,7 +54,7 @@ pub(super) fn all_guests(report: &NeedReport, width: usize) -> String {
     } else {
         ""
     };
-    text += &lines(words::gaps(report));
+    text += &lines(words::omissions(report));
     text += &super::failover::text(report);
     text += &format!(
         "\nSee the reasons for one guest: `vm-autoscale report {}{cluster}`\n",
@@ -95,9 +95,9 @@ pub(super) fn one_guest(report: &NeedReport, guest: &GuestNeed) -> String {
                 .map(|why| format!("        {why}")),
         );
     }
-    let gaps = lines(words::gaps(report));
-    if !gaps.is_empty() {
-        text += &format!("\n{gaps}");
+    let omissions = lines(words::omissions(report));
+    if !omissions.is_empty() {
+        text += &format!("\n{omissions}");
     }
     text + &steps(&guest.next)
 }
@@ -186,7 +186,7 @@ fn table(report: &NeedReport, width: usize) -> String {
 
     let (mut figures, mut titles) = (Vec::new(), String::new());
     for (group, (title, heads)) in GROUPS.into_iter().enumerate() {
-        // Each width includes the gap before its column. A pair of columns has a wider gap.
+        // Each width includes the space before its column. A pair of columns has a wider one.
         let mut widths =
             Vec::from_iter((0..heads.len()).map(|i| 1 + widest(&|row| &row.figures[group][i])));
         widths[0] += (1 + title.len()).saturating_sub(widths.iter().sum()) + heads.len() - 1;

@@ -283,7 +283,7 @@ pub(crate) fn view(
         configured_options: config.configured_options(),
         methods: Vec::new(),
         cpu: CpuView {
-            ceiling: config.max_vcpus(),
+            most_vcpus: config.max_vcpus(),
             configured: config.plugged_vcpus(),
             vcpus: guest.map_or(Reading::unknown(unknown), |g| {
                 Reading::known(g.vcpus, now, Source::Qemu)
@@ -296,7 +296,7 @@ pub(crate) fn view(
         },
         memory: MemoryView {
             configured: config.memory,
-            ceiling: Reading::unknown(unknown),
+            total: Reading::unknown(unknown),
             balloon: Balloon {
                 is_filled_at_boot: false,
                 deflates_on_oom: false,

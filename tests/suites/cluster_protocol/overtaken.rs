@@ -231,7 +231,7 @@ fn the_sizes_of_the_next_vm_with_the_same_number_are_no_edit() {
 }
 
 #[test]
-fn a_gap_between_rounds_starts_no_cool_down_again() {
+fn an_interruption_between_rounds_starts_no_cool_down_again() {
     let mut pair = Pair::new();
     let note = pair.change(0, 1, 2);
     pair.round(0, Some(note));

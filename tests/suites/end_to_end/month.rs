@@ -2,7 +2,7 @@
 //! else happens to another VM, and the clocks jump by six hours. The agent must serve each busy VM, must stay small, and must
 //! restore all settings in the end.
 //!
-//! The agent sees each jump as a gap, after which `adaptive` takes nothing. So every second VM has the policy `threshold`;
+//! The agent sees each jump as an interruption, after which `adaptive` takes nothing. So every second VM has the policy `threshold`;
 //! `tests/suites/decisions` has weeks of `adaptive`. `VM_AUTOSCALE_SEED` sets the seed, which is printed with each step.
 //! After a failure, the test prints the shortest history that fails, too.
 

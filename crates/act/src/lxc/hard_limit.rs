@@ -201,7 +201,7 @@ fn limits_of(vm: &VmView) -> Option<ContainerLimits> {
         .get(&Method::Limit)
         .filter(|can| can.obstacle().is_none())?;
     Some(ContainerLimits {
-        size: vm.memory.ceiling.get()?,
+        size: vm.memory.total.get()?,
         hard: vm.container.as_ref()?.hard_limit?,
         in_file: vm.memory.configured,
         configured: vm.configured_options.memory,

@@ -128,7 +128,7 @@ fn a_container_with_a_tenth_of_its_need_free_is_not_under_pressure() {
 }
 
 #[test]
-fn a_replay_changes_no_size_during_a_gap_in_the_recording() {
+fn a_replay_changes_no_size_during_an_interruption_in_the_recording() {
     let settings = Settings::default();
     for (resource, own) in ways() {
         let unit = if resource == Resource::Cpu {

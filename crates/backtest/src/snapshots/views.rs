@@ -53,7 +53,7 @@ pub(super) fn cpu(resource: Resource, method: Option<Method>, grid: Grid, start:
     let vcpus = if by_cpu_limit { top } else { start };
     let now = Moment::default();
     CpuView {
-        ceiling: top.ceil(),
+        most_vcpus: top.ceil(),
         configured: vcpus.ceil(),
         vcpus: trace_reading(vcpus.ceil(), now),
         idle: 0,
@@ -84,7 +84,7 @@ pub(super) fn memory(
     };
     MemoryView {
         configured: top,
-        ceiling: trace_reading(if by_dimms { start } else { top }, now),
+        total: trace_reading(if by_dimms { start } else { top }, now),
         balloon: Balloon {
             is_filled_at_boot: false,
             deflates_on_oom: false,

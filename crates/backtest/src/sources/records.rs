@@ -337,7 +337,7 @@ fn has_memory_of_the_host(record: &[RrdPoint]) -> bool {
     record.iter().any(exceeds)
 }
 
-/// The notes about the sources of a history, its gaps, and the methods of its guest.
+/// The notes about the sources of a history, its interruptions, and the methods of its guest.
 fn notes_about(
     vm: &Recorded,
     trace: &Trace,

@@ -138,7 +138,7 @@ fn chosen(resource: Resource, series: Option<Series>) -> Result<Option<Series>, 
     }
 }
 
-/// Whether the two series were measured at different times. In a table of both, an empty cell is then no gap.
+/// Whether the two series were measured at different times. In a table of both, an empty cell is then no interruption.
 fn take_turns(one: &[Point], other: &[Point]) -> bool {
     let known = |points: &[Point]| points.iter().filter(|point| point.is_known()).count();
     let is_shared = |point: &&Point| {
@@ -320,7 +320,7 @@ impl Usage {
         Ok(())
     }
 
-    /// The need over time. The time after an empty cell, and in a gap between samples, has no need.
+    /// The need over time. The time after an empty cell, and in an interruption between samples, has no need.
     fn demand(self, timing: Timing, notes: &mut Vec<String>) -> Result<Demand, TraceError> {
         let step = match timing.step {
             Some(step) => step,

@@ -157,7 +157,7 @@ fn the_encodings_of_windows_give_the_same_trace() {
 }
 
 #[test]
-fn the_exports_of_other_tools_give_the_same_need_and_keep_their_gap() {
+fn the_exports_of_other_tools_give_the_same_need_and_keep_their_interruption() {
     let by_item = Options {
         cpu_column: name("42"),
         memory_column: name("43"),
@@ -274,7 +274,7 @@ fn an_empty_cell_is_neither_zero_nor_the_value_before() {
 }
 
 #[test]
-fn series_with_different_times_in_one_table_have_no_gaps() {
+fn series_with_different_times_in_one_table_have_no_interruptions() {
     let text = "time_s,cpu_cores,memory_mib\n0,1,\n7,,900\n61,2,\n67,,800\n120,3,\n";
     let (trace, _) = read(text, &sized());
     assert_eq!(

@@ -7,7 +7,7 @@
 use std::cmp::Reverse;
 
 use vm_autoscale_model::failover::{
-    AgentGap, Counted, FailoverObstacle, GuestFacts, HaRules, HaState, NodeFacts,
+    AgentObstacle, Counted, FailoverObstacle, GuestFacts, HaRules, HaState, NodeFacts,
 };
 use vm_autoscale_model::{GuestKind, Mib, VmId};
 
@@ -133,7 +133,7 @@ impl<'a> Placement<'a> {
     fn add(&mut self, cluster: &Cluster<'a>, guest: (&'a GuestFacts, usize), to: usize) {
         let node = &cluster.facts.nodes[to];
         // An agent that may not reclaim memory still returns it.
-        let returns_memory = matches!(node.agent, Ok(_) | Err(AgentGap::NoOffer));
+        let returns_memory = matches!(node.agent, Ok(_) | Err(AgentObstacle::NoOffer));
         if guest.0.starts_reduced && guest.0.ha.is_some() && !returns_memory {
             let node = node.name.clone();
             (self.obstacle).get_or_insert(FailoverObstacle::StaysReduced { node });

@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 
 use vm_autoscale_fixture as fixture;
-use vm_autoscale_model::failover::{AgentGap, Boot, FailoverRisk, HaRules, NodeSize, Usage};
+use vm_autoscale_model::failover::{AgentObstacle, Boot, FailoverRisk, HaRules, NodeSize, Usage};
 use vm_autoscale_model::{Mode, NodeName, PolicyKind, Settings, VmSettings, VmView};
 
 use super::fit::fit;
@@ -108,7 +108,7 @@ fn the_three_answers() {
 }
 
 #[test]
-fn the_named_opt_ins_close_the_gap_and_are_not_all_guests() {
+fn the_named_opt_ins_are_enough_and_are_not_all_guests() {
     let mut facts = cluster(6);
     let failover = failover(&facts);
     let named = BTreeSet::from_iter(failover.nodes.iter().flat_map(|it| &it.ha.opt_in));
@@ -150,7 +150,7 @@ fn guests_without_ballooning_are_to_be_made_smaller() {
 #[test]
 fn guests_count_in_full_where_no_agent_with_their_settings_works() {
     let mut facts = managed(cluster(6));
-    facts.nodes[1].agent = Err(AgentGap::Paused);
+    facts.nodes[1].agent = Err(AgentObstacle::Paused);
     assert_eq!(first(&facts).full_nodes, [name(2)]);
 
     let mut facts = managed(with([guest(101, 64)]));
@@ -163,9 +163,9 @@ fn guests_count_in_full_where_no_agent_with_their_settings_works() {
 fn a_vm_that_has_reclaimed_memory_needs_an_agent_on_its_new_node() {
     let mut facts = managed(with([guest(101, 8)]));
     facts.guests[0].starts_reduced = true;
-    facts.nodes[1].agent = Err(AgentGap::NoOffer);
+    facts.nodes[1].agent = Err(AgentObstacle::NoOffer);
     assert_eq!(first(&facts).text, "yes");
-    facts.nodes[1].agent = Err(AgentGap::Stopped);
+    facts.nodes[1].agent = Err(AgentObstacle::Stopped);
     assert_eq!(
         first(&facts).text,
         "no: no agent on pve2 returns reclaimed memory"

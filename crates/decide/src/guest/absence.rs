@@ -83,7 +83,7 @@ pub(crate) fn is_killed_first(
                 current.max(target)
             }
         }
-        GuestKind::Lxc => vm.memory.ceiling.get()?.into(),
+        GuestKind::Lxc => vm.memory.total.get()?.into(),
     };
     // A balloon at rest can be less than a step above the configured size.
     Some(size + more >= (vm.configured_options.most_memory() + Mib(64)).into())

@@ -185,7 +185,7 @@ impl Evaluation<'_> {
     /// The allowance with only the method and the limits, which a verdict has even if a reading is missing.
     pub(super) fn only_limits(&self, vm: &VmView, methods: &Methods, reason: Reason) -> Allowance {
         let first = methods.first();
-        let range = Range::within_limits(&self.limits(vm, first), first, methods.ceiling());
+        let range = Range::within_limits(&self.limits(vm, first), first, methods.reach());
         Allowance {
             method: Some(first.method),
             min: Some(first.amount(range.bottom)),
@@ -217,7 +217,7 @@ impl Evaluation<'_> {
         let highest = (need.wanted.size.max(min)).max(from_spare.unwrap_or_default());
         let present = methods.method_towards(highest);
         let (method, occupied) = self.start_of_change(vm, present, need);
-        let range = Range::for_change(&self.limits(vm, &method), &method, methods.ceiling());
+        let range = Range::for_change(&self.limits(vm, &method), &method, methods.reach());
         let to = wanted_stop(vm, &method, &range, need).max(least.min(method.allocation));
 
         let state = learned.state(vm.id, resource);

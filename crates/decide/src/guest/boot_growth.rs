@@ -26,7 +26,7 @@ impl Evaluation<'_> {
         };
         let least = Size::from(need + gates::margin(vm, need));
         let by_policy = Some(self.size_for_need(vm, need.into())).filter(|it| *it < Size::INFINITE);
-        let range = Range::within_limits(&self.limits(vm, &method), &method, method.ceiling);
+        let range = Range::within_limits(&self.limits(vm, &method), &method, method.reach);
         let to = method.stop_for(by_policy.unwrap_or(least)).min(range.top);
         // Mere headroom is not worth a change.
         if !method.grows_to(least.min(to)) {
@@ -65,7 +65,7 @@ impl Evaluation<'_> {
         }
         let method = measured_method(vm.method(Method::VirtioMem)?, self.now, self.oldest).ok()?;
         Some(UsableMethod {
-            ceiling: (memory.configured + memory.virtio_mem?.most).into(),
+            reach: (memory.configured + memory.virtio_mem?.most).into(),
             ..method
         })
     }

@@ -27,7 +27,7 @@ use crate::usage::Usage;
 pub(crate) enum CacheRequest {
     /// A scale-up from the idle memory of the node, for a guest that `reads` this much each second.
     Grow {
-        step: Step,
+        step: Box<Step>,
         reads: Mib,
     },
     Blocked(SmallCache),
@@ -140,7 +140,7 @@ impl Evaluation<'_> {
         }
         Some(match self.next_size_for_cache(vm, method, range, learned) {
             Ok(to) => CacheRequest::Grow {
-                step: Step::new(method.clone(), to?),
+                step: Box::new(Step::new(method.clone(), to?)),
                 reads,
             },
             Err(obstacle) => CacheRequest::Blocked(SmallCache {

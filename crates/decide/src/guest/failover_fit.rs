@@ -85,7 +85,7 @@ fn present_size(vm: &VmView, resource: Resource) -> Option<Size> {
         Resource::Memory => memory
             .allocated()
             .get()
-            .or(memory.ceiling.get())
+            .or(memory.total.get())
             .map(Size::from),
     }
 }

@@ -94,7 +94,7 @@ impl Evaluation<'_> {
         let size = if vm.memory.balloon.device && vm.container.is_none() {
             vm.memory.allocated().get()
         } else {
-            vm.memory.ceiling.get()
+            vm.memory.total.get()
         };
         let balloon = &mut learned.state_mut(vm.id, resource).balloon;
         let mut to_target = Size::ZERO;
@@ -169,16 +169,17 @@ impl Evaluation<'_> {
         let method = methods.first();
         let resource = method.method.resource();
         let widest = as_configured(self.widest, self.vm_settings(), vm, method);
-        let range = Range::within_limits(&widest, method, methods.ceiling());
+        let range = Range::within_limits(&widest, method, methods.reach());
         let mut usage = measure::measure(vm, method.method, self.now, self.oldest, Some(state))?;
-        // The usage of a VM also drops when the VM gets a new QEMU process. After a gap, a drop need not be sudden.
+        // The usage of a VM also drops when the VM gets a new QEMU process. After an interruption, a drop need not be sudden.
         let started = vm.uptime.get().map(|uptime| self.now - uptime);
         let last_measured = state.last_measured();
-        let is_interrupted = started.max(Some(self.now - self.longest_gap)) > last_measured;
+        let is_interrupted =
+            started.max(Some(self.now - self.longest_interruption)) > last_measured;
         if is_interrupted && let Some(kills) = &mut state.kills {
             kills.forget_usage();
         }
-        state.watch(self.now, self.longest_gap);
+        state.watch(self.now, self.longest_interruption);
         let mut under_pressure = usage.under_pressure;
         if resource == Resource::Memory {
             usage.least = (usage.least).max(watchdog::least_size(vm, usage.need().to_mib()));
@@ -234,7 +235,7 @@ impl Evaluation<'_> {
             configured_memory: vm.configured_options.most_memory(),
             now: self.now,
             second_of_week: self.second_of_week,
-            longest_gap: self.longest_gap,
+            longest_interruption: self.longest_interruption,
             resource,
             usage: &usage.samples,
             allocation: method.allocation,
@@ -276,7 +277,7 @@ impl Evaluation<'_> {
         }
 
         // The program decides within the limits of this moment, not within the widest ones.
-        let range = Range::within_limits(&self.limits(vm, method), method, methods.ceiling());
+        let range = Range::within_limits(&self.limits(vm, method), method, methods.reach());
         let limits = (range.bottom, range.top);
         let question = program::question(vm, self.vm_settings(), &observation, limits);
         let answer = vm.answers.get(&resource);
@@ -286,7 +287,7 @@ impl Evaluation<'_> {
     }
 
     /// A method that the settings no longer select, if it can grow now or `is_only_limit` of the guest. It never shrinks,
-    /// and its ceiling is the configured limit. Otherwise a limit that the agent had lowered would keep the guest small
+    /// and its reach is the configured limit. Otherwise a limit that the agent had lowered would keep the guest small
     /// after the admin selects another method.
     fn previous_method(
         &self,
@@ -296,7 +297,7 @@ impl Evaluation<'_> {
         learned: &Learned,
     ) -> Option<UsableMethod> {
         let can_grow = |method: &UsableMethod| {
-            let range = Range::within_limits(&self.limits(vm, method), method, method.ceiling);
+            let range = Range::within_limits(&self.limits(vm, method), method, method.reach);
             method.no_grow.is_none()
                 && method.grows_to(range.top)
                 && learned
@@ -313,8 +314,7 @@ impl Evaluation<'_> {
             })
             .filter_map(|method| usable_method(vm, method, self.now, self.oldest).ok())
             .map(|method| UsableMethod {
-                ceiling: method
-                    .ceiling_within(method.method.configured_limit(&vm.configured_options)),
+                reach: method.reach_within(method.method.configured_limit(&vm.configured_options)),
                 no_shrink: Some(MethodObstacle::PreviousMethod.into()),
                 ..method
             })

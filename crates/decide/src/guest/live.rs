@@ -6,8 +6,8 @@ use super::methods::UsableMethod;
 use crate::gates;
 use crate::learned::{BalloonState, ResourceLearned};
 use vm_autoscale_model::{
-    GuestKind, HandOverGap, Hold, Method, Mib, Missing, Moment, Power, Reading, Reason, Resource,
-    Size, Snapshot, VmView,
+    GuestKind, HandOverObstacle, Hold, Method, Mib, Missing, Moment, Power, Reading, Reason,
+    Resource, Size, Snapshot, VmView,
 };
 
 /// The method with which the agent moves the memory of `vm` without a command.
@@ -46,7 +46,7 @@ pub(crate) fn check_growth(vm: &VmView, snapshot: &Snapshot) -> Result<(), Reaso
     match vm.hold.clone() {
         Some(Hold::Release { why }) => Err(Reason::Releasing { why }),
         Some(Hold::HandOver {
-            why: why @ HandOverGap::Text(_),
+            why: why @ HandOverObstacle::Text(_),
         }) => Err(Reason::HandOver { why }),
         Some(Hold::HandOver { .. } | Hold::Ha { .. }) | None => Ok(()),
     }
@@ -165,7 +165,7 @@ pub(crate) fn reclaimed(vm: &VmView, balloon: &BalloonState, max: Mib, now: Mome
 pub(crate) fn growth(vm: &VmView, balloon: &BalloonState, now: Moment) -> Size {
     let size = match vm.kind() {
         GuestKind::Qemu => balloon.size_and_target(vm, now).map(|(_, target)| target),
-        GuestKind::Lxc => vm.memory.ceiling.get().map(Size::from),
+        GuestKind::Lxc => vm.memory.total.get().map(Size::from),
     };
     let is_agents = balloon.is_agents(vm) || is_changing_memory(vm);
     let size = size.filter(|_| is_agents && vm.power != Power::Stopped);

@@ -134,7 +134,7 @@ fn reserved(vm: &VmView) -> Mib {
 
 /// The memory that the guest can use now.
 fn usable_memory(vm: &VmView) -> Mib {
-    let has = vm.memory.allocated().get().or(vm.memory.ceiling.get());
+    let has = vm.memory.allocated().get().or(vm.memory.total.get());
     vm.memory.usable(has.unwrap_or_default())
 }
 

@@ -29,7 +29,7 @@ pub(crate) struct UsableMethod {
     /// See [`crate::learned::BalloonState::distance_to_target`]. Zero for other methods than the balloon.
     pub(crate) to_target: Size,
     /// The largest size that the running VM can have.
-    pub(crate) ceiling: Size,
+    pub(crate) reach: Size,
     /// The sizes at which the method can stop.
     pub(crate) valid_sizes: Stops,
     /// The largest single shrink.
@@ -119,23 +119,23 @@ impl UsableMethod {
     pub(crate) fn granted(&self, extra: Size) -> Size {
         match &self.valid_sizes {
             Stops::Every(_) | Stops::Around { .. } => self.allocation + extra,
-            Stops::WithGap { .. } | Stops::At { .. } => self
+            Stops::Skipping { .. } | Stops::At { .. } => self
                 .valid_sizes
                 .stop_at_most(self.allocation + extra)
                 .max(self.allocation),
         }
     }
 
-    /// The ceiling, if the position of the method must not exceed `most`.
-    pub(crate) fn ceiling_within(&self, most: Size) -> Size {
+    /// The reach, if the position of the method must not exceed `most`.
+    pub(crate) fn reach_within(&self, most: Size) -> Size {
         let unusable = self.position_for(self.allocation) - self.allocation;
-        self.ceiling.min(most - unusable)
+        self.reach.min(most - unusable)
     }
 
     /// The allocation that the guest can have without the agent, as a stop of the method.
     pub(crate) fn configured_size(&self, vm: &VmView) -> Size {
         let configured = &vm.configured_options;
-        let mut size = self.ceiling_within(self.method.configured_limit(configured));
+        let mut size = self.reach_within(self.method.configured_limit(configured));
         if self.method.resource() == Resource::Memory {
             size = size.min(configured.most_memory().into());
         }
@@ -182,7 +182,7 @@ impl Methods {
     pub(crate) fn without_plugs(mut self, vm: &VmView) -> Self {
         if self.first.method == Method::VirtioMem {
             let most = self.first.allocation.max(vm.memory.configured.into());
-            self.first.ceiling = self.first.ceiling.min(most);
+            self.first.reach = self.first.reach.min(most);
         }
         self
     }
@@ -201,9 +201,9 @@ impl Methods {
     }
 
     /// The largest size that all methods together reach.
-    pub(crate) fn ceiling(&self) -> Size {
-        let beyond = self.beyond.as_ref().map(|beyond| beyond.ceiling);
-        beyond.map_or(self.first.ceiling, |beyond| beyond.max(self.first.ceiling))
+    pub(crate) fn reach(&self) -> Size {
+        let beyond = self.beyond.as_ref().map(|beyond| beyond.reach);
+        beyond.map_or(self.first.reach, |beyond| beyond.max(self.first.reach))
     }
 
     /// Keeps all memory of a VM within `max` if the agent moves only the DIMMs. Proxmox VE or a release can give the
@@ -233,7 +233,7 @@ impl Methods {
 
     /// The method for the next scale-up.
     pub(crate) fn method_for_growth(&self) -> &UsableMethod {
-        let at_its_end = self.first.allocation > self.first.ceiling - self.first.grain();
+        let at_its_end = self.first.allocation > self.first.reach - self.first.grain();
         match &self.beyond {
             Some(beyond) if at_its_end => beyond,
             _ => &self.first,
@@ -441,7 +441,7 @@ pub(super) fn measured_method(
         allocation: size(&state.allocation)?,
         position: size(&state.position)?,
         to_target: Size::ZERO,
-        ceiling: state.ceiling.into(),
+        reach: state.reach.into(),
         valid_sizes: state.stops.clone(),
         shrink_at_most: at_most(state.shrink_at_most),
         grow_at_most: at_most(state.grow_at_most),

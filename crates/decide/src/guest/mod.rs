@@ -166,7 +166,7 @@ struct Evaluation<'a> {
     /// The second of the week in the node's time zone, from Monday 00:00.
     second_of_week: u32,
     oldest: Duration,
-    longest_gap: Duration,
+    longest_interruption: Duration,
     host: &'a HostLimits,
     /// The node before the scale-ups of this tick.
     node: NodePressure,
@@ -200,7 +200,7 @@ impl<'a> Evaluation<'a> {
             now,
             second_of_week: settings.zone.second_of_week(now),
             oldest: gates::oldest_reading(settings),
-            longest_gap: gates::longest_gap(settings),
+            longest_interruption: gates::longest_interruption(settings),
             host: &settings.host,
             node,
             shrinks_always: [false; 2],

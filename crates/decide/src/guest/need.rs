@@ -93,6 +93,7 @@ impl Evaluation<'_> {
         let for_rise = size_with_lead(vm, usage, method, state).min(rules.top);
         let at_start = rules.size_at_start();
 
+        // The caps and the floors. A later one wins.
         for unused in [&lead, &cache].into_iter().flatten() {
             wanted.apply(unused.cap(method, &wanted, self.now));
         }

@@ -170,7 +170,7 @@ pub(super) fn configured_position(vm: &VmView, state: &MethodState) -> Size {
                 .method
                 .configured_limit(own)
                 .min(limit)
-                .min(state.ceiling.into())
+                .min(state.reach.into())
         }
         Resource::Memory => own.most_memory().into(),
     }

@@ -113,7 +113,7 @@ impl Evaluation<'_> {
             let settings = self.own.scheduled_at(at, self.zone).settings;
             let limits = Limits::new(&settings, &vm.configured_options);
             let limits = as_configured(limits, &settings, vm, method);
-            Range::within_limits(&limits, method, methods.ceiling()).bottom
+            Range::within_limits(&limits, method, methods.reach()).bottom
         })
     }
 }

@@ -56,7 +56,7 @@ impl Evaluation<'_> {
         let most = Size::from(configured_size.min(self.limits(vm, method).memory_max));
         Some((
             until,
-            method.valid_sizes.stop_at_most(most.min(method.ceiling)),
+            method.valid_sizes.stop_at_most(most.min(method.reach)),
         ))
     }
 

@@ -10,9 +10,9 @@ use super::methods::UsableMethod;
 pub(super) struct Range {
     pub(super) bottom: Size,
     pub(super) top: Size,
-    /// Whether `top` is the maximum of the admin; otherwise it is the ceiling of QEMU.
+    /// Whether `top` is the maximum of the admin; otherwise it is the reach of the method.
     by_max: bool,
-    /// Whether a second method continues above the ceiling of this one.
+    /// Whether a second method continues above the reach of this one.
     has_next_method: bool,
 }
 
@@ -50,26 +50,26 @@ pub(super) fn as_configured(
 
 impl Range {
     /// The range in whole steps of the method, within the limits of the admin and of QEMU.
-    pub(super) fn within_limits(limits: &Limits, method: &UsableMethod, ceiling: Size) -> Self {
+    pub(super) fn within_limits(limits: &Limits, method: &UsableMethod, reach: Size) -> Self {
         let (min, max) = match method.method.resource() {
             Resource::Cpu => (Size::from(limits.cpu_min), Size::from(limits.cpu_max)),
             Resource::Memory => (Size::from(limits.memory_min), Size::from(limits.memory_max)),
         };
         let most = method.valid_sizes.stop_at_most(max);
-        let top = most.min(ceiling);
+        let top = most.min(reach);
         Self {
             bottom: method.valid_sizes.stop_at_least(min).min(top),
             top,
-            by_max: most <= ceiling,
+            by_max: most <= reach,
             has_next_method: false,
         }
     }
 
-    /// The range of one change by `method`. `highest` is the ceiling of all methods of the resource together.
+    /// The range of one change by `method`. `highest` is the reach of all methods of the resource together.
     pub(super) fn for_change(limits: &Limits, method: &UsableMethod, highest: Size) -> Self {
         Self {
-            has_next_method: highest > method.ceiling,
-            ..Self::within_limits(limits, method, method.ceiling)
+            has_next_method: highest > method.reach,
+            ..Self::within_limits(limits, method, method.reach)
         }
     }
 
@@ -85,21 +85,24 @@ impl Range {
     /// The reason for no change, if the policy wants `wanted`.
     pub(super) fn reason_to_stay(&self, method: &UsableMethod, wanted: Size) -> Reason {
         let beyond_top = wanted >= self.top + method.grain().min(self.top) * 0.5;
-        match (beyond_top, self.by_max) {
-            (true, true) => Reason::AtMax {
+        if beyond_top && self.by_max {
+            Reason::AtMax {
                 max: method.amount(self.top),
                 wants: method.amount(wanted),
                 is_ceiling: !self.has_next_method
-                    && self.top >= method.valid_sizes.stop_at_most(method.ceiling),
-            },
-            (true, false) => Reason::AtCeiling {
+                    && self.top >= method.valid_sizes.stop_at_most(method.reach),
+            }
+        } else if beyond_top {
+            Reason::AtCeiling {
                 ceiling: method.amount(self.top),
                 wants: method.amount(wanted),
-            },
-            (false, _) if wanted <= self.bottom - method.least_step_down() => Reason::AtMin {
+            }
+        } else if wanted <= self.bottom - method.least_step_down() {
+            Reason::AtMin {
                 min: method.amount(self.bottom),
-            },
-            (false, _) => Reason::Fits,
+            }
+        } else {
+            Reason::Fits
         }
     }
 

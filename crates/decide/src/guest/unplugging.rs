@@ -66,7 +66,7 @@ impl Evaluation<'_> {
         let most = if self.vm_settings().cpu.max.is_some() {
             allowed.max.map_or(Size::ZERO, Size::from)
         } else {
-            method.ceiling
+            method.reach
         };
         let has_slot = more <= most && self.host.cpu_overcommit.is_none();
         let has_failed = known.comes_back.is_some() || known.ignored.is_some();

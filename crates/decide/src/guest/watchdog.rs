@@ -11,7 +11,7 @@ pub(crate) fn least_size(vm: &VmView, need: Mib) -> Mib {
     if !vm.memory.balloon.deflates_on_oom {
         return Mib::ZERO;
     }
-    let total = vm.memory.ceiling.get().unwrap_or(vm.memory.configured);
+    let total = vm.memory.total.get().unwrap_or(vm.memory.configured);
     let total = vm.memory.usable(total + vm.memory.plugged_growth());
     (need + Mib(total.0 / 10) + TUNING.earlyoom_lead).min(total)
 }

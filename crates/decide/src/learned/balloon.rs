@@ -541,7 +541,7 @@ fn running_targets(vm: &VmView) -> impl Iterator<Item = Mib> {
 }
 
 fn all_memory(vm: &VmView) -> Mib {
-    vm.memory.ceiling.get().unwrap_or(vm.memory.configured)
+    vm.memory.total.get().unwrap_or(vm.memory.configured)
 }
 
 /// Whether the balloon of `vm` can still be on its way to [`size_at_start`].

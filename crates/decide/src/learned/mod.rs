@@ -16,6 +16,7 @@ mod backoff;
 mod balloon;
 mod boots;
 mod cache_growth;
+mod just_stopped;
 mod kills;
 mod lead;
 mod manual_edit_hold;
@@ -24,7 +25,6 @@ mod offline_vcpus;
 mod recent_need;
 mod resource;
 mod rise;
-mod stops;
 mod transfer;
 pub(crate) mod virtio_mem;
 
@@ -64,7 +64,7 @@ pub struct Learned {
     #[serde(skip)]
     arrived: BTreeSet<VmId>,
     #[serde(skip)]
-    pub(super) stops: stops::Stops,
+    pub(super) just_stopped: just_stopped::JustStopped,
     /// The rise of the memory that is in use on the node.
     #[serde(skip)]
     pub(super) node_usage: node_usage::NodeUsage,
@@ -80,7 +80,7 @@ impl Default for Learned {
             memory: None,
             committed: None,
             arrived: BTreeSet::new(),
-            stops: stops::Stops::default(),
+            just_stopped: just_stopped::JustStopped::default(),
             node_usage: node_usage::NodeUsage::default(),
         }
     }

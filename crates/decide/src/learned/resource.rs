@@ -186,14 +186,14 @@ impl ResourceLearned {
         (in_a_row > 1 && distance < LAST_AFTER_SKIPS).then_some(at)
     }
 
-    /// Counts a measurement at `now`. A gap above `longest_gap` does not count as watched.
-    pub(crate) fn watch(&mut self, now: Moment, longest_gap: Duration) {
+    /// Counts a measurement at `now`. An interruption above `longest_interruption` does not count as watched.
+    pub(crate) fn watch(&mut self, now: Moment, longest_interruption: Duration) {
         if let Some(last) = self.watched.last {
-            let gap = now.since(last);
-            if gap > WATCH_VALID {
+            let interruption = now.since(last);
+            if interruption > WATCH_VALID {
                 self.watched.ms = 0;
-            } else if gap <= longest_gap {
-                let ms = u64::try_from(gap.as_millis()).unwrap_or(u64::MAX);
+            } else if interruption <= longest_interruption {
+                let ms = u64::try_from(interruption.as_millis()).unwrap_or(u64::MAX);
                 self.watched.ms = self.watched.ms.saturating_add(ms);
             }
         }

@@ -31,7 +31,7 @@ pub(crate) fn gaps(
         let vm = snapshot.vms.get(&grant.standing().vm)?;
         let hard = vm.container.as_ref()?.hard_limit?;
         let maximum = maximum(grant, vm, snapshot, hard)?;
-        let size = vm.memory.ceiling.get()?;
+        let size = vm.memory.total.get()?;
         let next = grant.step.as_ref().map_or(size, |step| step.to.to_mib());
         let wanted = Size::from(ContainerLimits::with_gap(next, Some(maximum))) - next.into();
         let open = (Size::from(hard) - size.into()).min(wanted);

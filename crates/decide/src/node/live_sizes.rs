@@ -60,7 +60,7 @@ impl LiveGuest<'_> {
             return false;
         };
         let max = self.grant.allowed().max.map_or(Size::ZERO, Size::from);
-        let is_below_max = method.grows_to(max.min(method.ceiling));
+        let is_below_max = method.grows_to(max.min(method.reach));
         method.grows_to(configured) || (is_below_max && self.grant.standing().is_automatic)
     }
 }

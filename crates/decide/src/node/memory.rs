@@ -141,7 +141,7 @@ impl Managed {
     fn add_container(&mut self, vm: &VmView, container: &ContainerView, in_use: Size) {
         let sudden_growth = Size::from(container.growth_capacity);
         let growth = pending_growth(vm, Resource::Memory);
-        let limit = Size::from(vm.memory.ceiling.get().unwrap_or(vm.memory.configured)) + growth;
+        let limit = Size::from(vm.memory.total.get().unwrap_or(vm.memory.configured)) + growth;
         let configured = Size::from(vm.configured_options.memory);
         self.growing += growth;
         self.untouched += sudden_growth;
@@ -272,7 +272,7 @@ impl NodeMemory {
             has_vms_without_range: !snapshot.host.demand.sizes.is_empty(),
             failed_plugs: failed_plugs(snapshot, learned, now),
             expected_rise: learned.node_usage.ahead().max(terms.rise_of_starts()),
-            just_stopped: learned.stops.record(&terms.sizes, now),
+            just_stopped: learned.just_stopped.record(&terms.sizes, now),
             unknown: unselected(&snapshot.host).err(),
             being_freed: terms.managed.being_freed,
             buffer: terms.buffer(),

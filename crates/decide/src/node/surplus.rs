@@ -87,7 +87,7 @@ pub(super) fn grow_caches(grants: &mut [&mut Grant], memory: &mut NodeMemory) {
         let Some(CacheRequest::Grow { step, reads }) = &grant.allowed().cache else {
             continue;
         };
-        let Step { method, to: asked } = step.clone();
+        let Step { method, to: asked } = Step::clone(step);
         let reads = Amount::Memory(*reads);
         let up_to =
             |more: Size| asked.min(method.valid_sizes.stop_at_most(method.allocation + more));

@@ -36,8 +36,8 @@ pub(crate) fn upkeep(
             continue;
         };
         let state = learned.state(vm.id, Resource::Memory);
-        let stops = &mut upkeep.outdated_shrinks;
-        stops.extend(size_before_edit(vm, method, state));
+        let outdated = &mut upkeep.outdated_shrinks;
+        outdated.extend(size_before_edit(vm, method, state));
         let Some(configured) = live.configured else {
             continue;
         };
@@ -48,14 +48,14 @@ pub(crate) fn upkeep(
             grant: live.grant,
             state,
         };
-        stops.extend(guest.outdated_shrink(is_node_running_out, now));
-        stops.extend(guest.size_without_balloon(now));
+        outdated.extend(guest.outdated_shrink(is_node_running_out, now));
+        outdated.extend(guest.size_without_balloon(now));
 
         let own = Vec::from_iter(changes.iter().filter(|change| change.vm == vm.id));
         if own.is_empty()
             && let Some(taken) = guest.taken_size(now)
         {
-            stops.push(taken);
+            outdated.push(taken);
             if state.balloon.rested(now) >= TUNING.repeats_target {
                 let balloon = &mut learned.state_mut(vm.id, Resource::Memory).balloon;
                 balloon.record_taken_size(taken.size);
@@ -191,10 +191,10 @@ impl Guest<'_> {
         };
         let is_outdated = target < size.into()
             && needs_more(vm, self.method, target - self.state.rise.lead(), 0.5);
-        let stops = (is_agents || self.state.balloon.is_agents(vm))
+        let must_stop = (is_agents || self.state.balloon.is_agents(vm))
             && is_outdated
             && self.grant.step.is_none();
-        stops.then_some(LiveSize {
+        must_stop.then_some(LiveSize {
             vm: vm.id,
             method: self.method.method,
             size,

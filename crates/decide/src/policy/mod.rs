@@ -50,7 +50,7 @@ pub struct Observation<'a> {
     /// start is arbitrary but fixed.
     pub second_of_week: u32,
     /// A longer time between two ticks interrupts the observation.
-    pub longest_gap: Duration,
+    pub longest_interruption: Duration,
     /// The resource.
     pub resource: Resource,
     /// The measurements since the previous tick, oldest first; at least one.

@@ -128,7 +128,7 @@ mod tests {
             configured_memory: vm_autoscale_model::Mib::gib(16),
             now: ASKED + after,
             second_of_week: 0,
-            longest_gap: Duration::from_secs(300),
+            longest_interruption: Duration::from_secs(300),
             resource: Resource::Cpu,
             usage: &[],
             allocation: Size(8.0),

@@ -91,7 +91,7 @@ impl Vm {
             configured_memory: Mib::gib(16),
             now: self.now,
             second_of_week: second_of_week(self.now),
-            longest_gap: Duration::from_secs(300),
+            longest_interruption: Duration::from_secs(300),
             resource: self.resource,
             usage,
             allocation: Size(self.allocation),

@@ -204,7 +204,7 @@ impl Threshold {
         };
         let least = -highest(&mut self.smallest, -wanted, damping.up);
         let most = highest(&mut self.largest, wanted, damping.down);
-        // After a start or a gap, the windows are not filled yet.
+        // After a start or an interruption, the windows are not filled yet.
         let if_filled = |window, size| self.usages.observed_for(now, window).then_some(size);
         (
             if_filled(damping.up, least).unwrap_or(observation.min),

@@ -60,7 +60,7 @@ pub(super) struct PeakWindow {
     reversals: Vec<Moment>,
     /// The last shrink of the allocation, until the next scale-up.
     shrunk: Option<Moment>,
-    /// The start of the observation without a gap.
+    /// The start of the observation without an interruption.
     observed_since: Option<Moment>,
     last: Option<Moment>,
     /// The last scale-up of the allocation.
@@ -72,7 +72,7 @@ impl PeakWindow {
     /// Stores the allocation, the need, and whether the VM uses its whole allocation.
     pub(super) fn record(&mut self, observation: &Observation<'_>, need: Size, is_full: bool) {
         let (now, allocation) = (observation.now, observation.allocation);
-        let recently = now - observation.longest_gap..=now;
+        let recently = now - observation.longest_interruption..=now;
         let last = self.last.replace(now);
         if !last.is_some_and(|last| recently.contains(&last)) {
             self.observed_since = Some(now);
@@ -147,7 +147,7 @@ impl PeakWindow {
         Some(self.peak(at, span))
     }
 
-    /// Whether the VM has been observed without a gap for `span`.
+    /// Whether the VM has been observed without an interruption for `span`.
     pub(super) fn observed_for(&self, now: Moment, span: Duration) -> bool {
         self.observed_since
             .is_some_and(|since| now.since(since) >= span)

@@ -14,8 +14,8 @@ fn after_needs(needs: &[u64]) -> Harness {
     (vm.configured_options.balloon, vm.configured_options.shares) = (None, None);
     (vm.memory.balloon.configured, vm.memory.balloon.shares) = (None, None);
     vm.memory.configured = memory;
-    vm.memory.ceiling = Reading::known(memory, NOW, Source::Qemu);
-    vm.memory.balloon.actual = vm.memory.ceiling.clone();
+    vm.memory.total = Reading::known(memory, NOW, Source::Qemu);
+    vm.memory.balloon.actual = vm.memory.total.clone();
     vm.memory.touched = Reading::known(Mib::gib(12), NOW, Source::Cgroup);
     vm.memory.virtio_mem = Some(VirtioMem {
         most,

@@ -213,7 +213,7 @@ fn a_vm_that_gets_no_share_of_the_capacity_has_the_reason_host_full() {
 fn dimms_of_huge_pages_draw_on_their_own_pool() {
     let mut huge = vm_autoscale_fixture::with_dimms(holding(101, Mib::gib(4), 3700), 8192);
     huge.memory.balloon.device = false;
-    huge.memory.ceiling = Reading::known(Mib::gib(4), NOW, Source::Qemu);
+    huge.memory.total = Reading::known(Mib::gib(4), NOW, Source::Qemu);
     huge.memory.pinned = true;
     let mut harness = nearly_full([huge], Mib::ZERO);
     assert!(granted(&mut harness).is_empty());
@@ -314,7 +314,7 @@ fn needing_dimms(is_under_pressure: bool) -> VmView {
     let mut vm = vm_autoscale_fixture::with_dimms(holding(101, Mib::gib(4), 3700), 8192);
     vm.memory.balloon.device = false;
     vm.memory.configured = Mib::gib(4);
-    vm.memory.ceiling = Reading::known(Mib::gib(4), NOW, Source::Qemu);
+    vm.memory.total = Reading::known(Mib::gib(4), NOW, Source::Qemu);
     vm.memory.need = vm.memory.need.map(|mut need| {
         need.pressure = is_under_pressure;
         need

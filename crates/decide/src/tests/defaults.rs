@@ -20,10 +20,10 @@ fn configured(cores: u32, memory: Mib) -> VmView {
     vm.configured_options.vcpus = None;
     vm.configured_options.memory = memory;
     vm.can = can(cores, memory.0);
-    (vm.cpu.ceiling, vm.cpu.configured) = (cores, cores);
+    (vm.cpu.most_vcpus, vm.cpu.configured) = (cores, cores);
     vm.cpu.vcpus = Reading::known(cores, NOW, Source::Qemu);
     vm.memory.configured = memory;
-    vm.memory.ceiling = Reading::known(memory, NOW, Source::Qemu);
+    vm.memory.total = Reading::known(memory, NOW, Source::Qemu);
     vm.memory.balloon.configured = None;
     vm.memory.balloon.shares = None;
     vm.memory.balloon.actual = Reading::known(memory, NOW, Source::Qemu);
@@ -40,7 +40,7 @@ fn nothing_is_taken_from_a_large_busy_vm() {
     let mut busy = configured(16, Mib::gib(64));
     busy.cpu.usage = cpu_usage(12.0);
     busy.memory.need = memory_need(40 * 1024);
-    busy.memory.resident = busy.memory.ceiling.clone();
+    busy.memory.resident = busy.memory.total.clone();
     let mut harness = by_its_tag_alone(busy);
     let changes = live(&mut harness, 700);
     assert!(changes.is_empty(), "{changes:?}");

@@ -12,7 +12,7 @@ fn just_fitting() -> Node {
     let mut node = Node::with(&[8, 16, 24]);
     for vm in node.harness.snapshot.vms.values_mut() {
         vm.memory.configured = Mib::gib(24);
-        vm.memory.ceiling = Reading::known(Mib::gib(24), NOW, Source::Qemu);
+        vm.memory.total = Reading::known(Mib::gib(24), NOW, Source::Qemu);
         vm.can.balloon = can(8, 24 * GIB).balloon;
     }
     let options = &mut node.harness.vm(101).configured_options;

@@ -295,7 +295,7 @@ fn a_guest_that_is_under_pressure_grows_by_half_although_its_program_keeps_the_s
 }
 
 #[test]
-fn a_drop_during_a_gap_in_the_readings_is_no_kill() {
+fn a_drop_during_an_interruption_in_the_readings_is_no_kill() {
     for (minutes, expected) in [(1, &[12_288.0][..]), (30, &[])] {
         let mut harness = Harness::with_vms([holding(101, Mib::gib(8), 7800)]);
         harness.vm(101).uptime = Reading::known(Duration::from_secs(86_400), NOW, Source::Proc);

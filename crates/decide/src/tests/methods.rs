@@ -12,7 +12,7 @@ pub(super) fn memory(mib: u64) -> Amount {
 pub(super) fn hungry(need: u64) -> VmView {
     let mut vm = with_dimms(vm(101), 32 * 1024);
     vm.memory.configured = Mib(4096);
-    vm.memory.ceiling = Reading::known(Mib(4096), NOW, Source::Qemu);
+    vm.memory.total = Reading::known(Mib(4096), NOW, Source::Qemu);
     vm.memory.need = memory_need(need);
     vm.cpu.usage = cpu_usage(1.5);
     vm
@@ -41,7 +41,7 @@ fn limits_of_a_large_vm(max: Option<u32>, demands: &[f64]) -> Vec<f64> {
     let mut large = vm(101);
     large.can = can(240, 16 * 1024);
     large.can.vcpus = Capability::blocked_by("the VM was started without CPU hotplug");
-    (large.cpu.ceiling, large.cpu.configured) = (240, 240);
+    (large.cpu.most_vcpus, large.cpu.configured) = (240, 240);
     large.cpu.vcpus = Reading::known(240, NOW, Source::Qemu);
     large.cpu.limit = Reading::known(Some(Cores::whole(100)), NOW, Source::Cgroup);
     large.configured_options.max_vcpus = 240;

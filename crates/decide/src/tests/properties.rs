@@ -21,7 +21,7 @@ prop_compose! {
     ) -> VmView {
         let mut vm = vm(id);
         vm.fails_over = fails_over;
-        vm.cpu.ceiling = ceiling.max(vcpus);
+        vm.cpu.most_vcpus = ceiling.max(vcpus);
         vm.cpu.vcpus = Reading::known(vcpus, NOW, Source::Qemu);
         if !hotplug {
             vm.can.vcpus = Capability::blocked_by("the VM was started without CPU hotplug");
@@ -29,7 +29,7 @@ prop_compose! {
         vm.cpu.limit = Reading::known(limit.map(|tenths| Cores::milli(tenths * 100)), NOW, Source::Cgroup);
         vm.cpu.usage = used.map_or(Reading::unknown("gone"), cpu_usage);
         vm.memory.configured = Mib(configured);
-        vm.memory.ceiling = Reading::known(Mib(configured), NOW, Source::Qemu);
+        vm.memory.total = Reading::known(Mib(configured), NOW, Source::Qemu);
         vm.memory.balloon.actual = Reading::known(Mib(actual.min(configured)), NOW, Source::Qemu);
         vm.memory.resident = Reading::known(Mib(resident), NOW, Source::Cgroup);
         vm.memory.need = need.map_or(Reading::unknown("gone"), memory_need).map(|mut n| {
@@ -169,7 +169,7 @@ fn capacity(node: &Snapshot, limits: &HostLimits) -> (f64, f64) {
     )
 }
 
-/// The time between two ticks: longer than a cooldown, but no gap in the observation.
+/// The time between two ticks: longer than a cooldown, but no interruption in the observation.
 const BETWEEN_TICKS: Duration = Duration::from_secs(290);
 /// The number of ticks of a test: four hours, so that the longest window of a policy ends.
 const TICKS: usize = 50;
@@ -232,7 +232,7 @@ fn no_plan_leaves_the_limits_or_the_budget() {
                     Amount::Cpu(to) => {
                         // A VM above its maximum shrinks only as far as its need allows.
                         prop_assert!(!change.grows() || to <= limits.cpu_max, "{change:?}");
-                        prop_assert!(to <= Cores::whole(vm.cpu.ceiling));
+                        prop_assert!(to <= Cores::whole(vm.cpu.most_vcpus));
                         prop_assert!(change.grows() || to >= limits.cpu_min);
                         prop_assert!(vm.cpu.usage.value().is_some(), "unknown never changes anything");
                         // The configured cores need no capacity.
@@ -242,7 +242,7 @@ fn no_plan_leaves_the_limits_or_the_budget() {
                     Amount::Memory(to) => {
                         // A VM above its maximum shrinks in limited steps.
                         prop_assert!(!change.grows() || to <= limits.memory_max);
-                        prop_assert!(to <= vm.memory.ceiling.get().unwrap());
+                        prop_assert!(to <= vm.memory.total.get().unwrap());
                         prop_assert!(vm.memory.need.value().is_some(), "unknown never changes anything");
                         memory += (change.to.value() - change.from.value()).max(0.0);
                         let configured_size = vm.configured_options.most_memory().as_f64();

@@ -1,7 +1,7 @@
 //! Memory below the configured size comes back whatever else is wrong, and the agent knows its own changes.
 
 use super::*;
-use vm_autoscale_model::{FileUpdate, HandOverGap, Hold, LiveSize, MemoryNeed, OutcomeCause};
+use vm_autoscale_model::{FileUpdate, HandOverObstacle, Hold, LiveSize, MemoryNeed, OutcomeCause};
 
 fn known(harness: &Harness, mib: u64) -> Reading<Mib> {
     Reading::known(Mib(mib), harness.snapshot.at, Source::Qemu)
@@ -73,7 +73,7 @@ const TROUBLES: [(&str, Trouble); 10] = [
         it.vm(101).hold = Some(Hold::Ha { state });
     }),
     ("handover", |it| {
-        let why = HandOverGap::NotRead;
+        let why = HandOverObstacle::NotRead;
         it.vm(101).hold = Some(Hold::HandOver { why });
     }),
     ("a release that waits", |it| {
@@ -383,7 +383,7 @@ fn updates_file_of_container(needs: &[u64], pressure: bool) -> bool {
     container.memory.configured = Mib(512);
     container.memory.balloon.configured = None;
     container.memory.balloon.actual = Reading::unknown("it is a container");
-    container.memory.ceiling = Reading::known(Mib(1024), NOW, Source::Cgroup);
+    container.memory.total = Reading::known(Mib(1024), NOW, Source::Cgroup);
     let mut harness = Harness::with_vms([container]);
     harness.snapshot.host.memory_available = Reading::known(Mib(1024), NOW, Source::Proc);
     let mut updates = false;

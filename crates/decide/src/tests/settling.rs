@@ -276,7 +276,7 @@ fn a_shortage_at_the_maximum_is_reported_before_and_after_a_program_answers() {
 }
 
 #[test]
-fn after_a_gap_the_vm_is_observed_for_the_window_that_a_reversal_lengthened() {
+fn after_an_interruption_the_vm_is_observed_for_the_window_that_a_reversal_lengthened() {
     let mut harness = harness(PolicyKind::Adaptive, |_| {});
     assert_eq!(cpu_sizes(&mut harness, 0.3, 70), [1.0]);
     assert_eq!(cpu_sizes(&mut harness, 3.0, 1), [4.0]);

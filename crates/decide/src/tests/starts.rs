@@ -99,7 +99,7 @@ fn squeezed(at: Option<Moment>) -> Option<ContainerView> {
 #[test]
 fn a_container_that_is_started_with_reduced_memory_gets_its_own_back_first() {
     let mut small = container(None);
-    small.memory.ceiling = Reading::known(Mib::gib(4), NOW, Source::Cgroup);
+    small.memory.total = Reading::known(Mib::gib(4), NOW, Source::Cgroup);
     small.uptime = Reading::known(Duration::from_secs(30), NOW, Source::Cgroup);
     let mut harness = Harness::with_vms([small]);
     let id = 101.try_into().unwrap();

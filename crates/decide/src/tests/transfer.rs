@@ -116,8 +116,8 @@ fn the_learned_state_of_a_large_vm_whose_need_falls_all_day_can_be_transferred()
     let mut large = vm(101);
     let (cores, gib) = (256, 1024);
     large.can = can(cores, gib * 1024);
-    (large.cpu.ceiling, large.memory.configured) = (cores, Mib::gib(gib));
-    large.memory.ceiling = Reading::known(Mib::gib(gib), NOW, Source::Qemu);
+    (large.cpu.most_vcpus, large.memory.configured) = (cores, Mib::gib(gib));
+    large.memory.total = Reading::known(Mib::gib(gib), NOW, Source::Qemu);
     large.memory.balloon.actual = Reading::known(Mib::gib(gib), NOW, Source::Qemu);
     large.cpu.vcpus = Reading::known(cores, NOW, Source::Qemu);
     let mut harness = Harness::with_vms([large]);

@@ -210,7 +210,7 @@ proptest! {
 }
 
 #[test]
-fn the_gap_of_a_vm_that_left_while_the_agent_was_stopped_ends_at_the_next_start() {
+fn the_interruption_of_a_vm_that_left_while_the_agent_was_stopped_ends_at_the_next_start() {
     let mut world = World::new("UTC", date(2026, 12, 1).at(8, 0, 0, 0));
     world.record(LONGEST, true);
     world.kill();
@@ -342,8 +342,8 @@ fn time_with_an_unknown_resource_is_not_seen() {
 }
 
 #[test]
-fn a_running_vm_has_no_gap_between_two_writes() {
-    for (check_interval, age, is_gap) in [
+fn a_running_vm_has_no_interruption_between_two_writes() {
+    for (check_interval, age, is_interruption) in [
         (1, 360, false),
         (1, 361, true),
         (600, 1500, false),
@@ -351,7 +351,11 @@ fn a_running_vm_has_no_gap_between_two_writes() {
     ] {
         let between_writes = longest_between_writes(Duration::from_secs(check_interval));
         let now = Moment::from_millis(60_000 + age * 1000);
-        let gap = segment_without_memory().gap(None, now, between_writes);
-        assert_eq!(gap.is_some(), is_gap, "{check_interval} s, {age} s");
+        let interruption = segment_without_memory().interruption(None, now, between_writes);
+        assert_eq!(
+            interruption.is_some(),
+            is_interruption,
+            "{check_interval} s, {age} s"
+        );
     }
 }

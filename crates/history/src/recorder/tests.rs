@@ -107,7 +107,7 @@ async fn record(
 }
 
 #[tokio::test(start_paused = true)]
-async fn minutes_have_means_and_peaks_and_unmeasured_time_is_a_gap() {
+async fn minutes_have_means_and_peaks_and_unmeasured_time_is_an_interruption() {
     let (_dir, path) = file();
     // Two minutes with one burst, two minutes without a decision, and one minute with an unknown memory need.
     let first = (0..=12).map(|i| (i * 10, Some(if i == 3 { 3.0 } else { 1.0 }), Some(2048.0)));
@@ -351,7 +351,7 @@ fn the_limits_of_each_time_are_known_and_an_older_file_gets_them_from_now_on() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
-    /// Minutes have gaps and are out of order, as after the clock was set. Each rollup is the sum of its minutes.
+    /// Minutes have interruptions and are out of order, as after the clock was set. Each rollup is the sum of its minutes.
     #[test]
     fn rollups_equal_the_sums_of_the_minutes(
         steps in proptest::collection::vec((-90i64..120, 0i64..9000, 101u32..104), 1..150)

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{AgentGap, LocalResource, Scheduler};
+use super::{AgentObstacle, LocalResource, Scheduler};
 use crate::{GuestKind, Mib, Moment, NodeName, VmId};
 
 /// The only input of the answer about failover.
@@ -58,7 +58,7 @@ pub struct NodeFacts {
     /// The size; `None` if the node does not report it.
     pub size: Option<NodeSize>,
     /// The digest of the settings of its agent, or the reason why no memory is reclaimed on the node.
-    pub agent: Result<String, AgentGap>,
+    pub agent: Result<String, AgentObstacle>,
 }
 
 /// The CPUs and the memory of a node.

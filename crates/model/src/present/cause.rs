@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::{
-    BudgetUnit, FixedBy, GrowthLimit, HandOverGap, MethodObstacle, Missing, NoAnswer, Per,
+    BudgetUnit, FixedBy, GrowthLimit, HandOverObstacle, MethodObstacle, Missing, NoAnswer, Per,
     ReclaimCause,
 };
 
@@ -140,7 +140,7 @@ impl fmt::Display for FixedBy {
     }
 }
 
-impl fmt::Display for HandOverGap {
+impl fmt::Display for HandOverObstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::NotRead => "the guest's shared data were not read yet",

@@ -5,8 +5,8 @@ use std::fmt::{self, Display};
 
 use super::counted;
 use crate::failover::{
-    AgentGap, Arrivals, Failover, FailoverAnswer, FailoverObstacle, FailoverRisk, LocalResource,
-    MoreGuests, NodeLoss, Scheduler, Takeover,
+    AgentObstacle, Arrivals, Failover, FailoverAnswer, FailoverObstacle, FailoverRisk,
+    LocalResource, MoreGuests, NodeLoss, Scheduler, Takeover,
 };
 use crate::report::NextCommand;
 use crate::{Mib, NodeName, VmId};
@@ -326,32 +326,36 @@ impl Failover {
 
     fn remarks(&self) -> Vec<String> {
         let mut notes = Vec::new();
-        let has_gap = self
+        let lacks_memory = self
             .nodes
             .iter()
             .any(|loss| loss.all.lacks_mib.max(loss.ha.lacks_mib) > Mib::ZERO);
-        for (gap, why) in [
-            (AgentGap::Absent, "no agent runs there"),
-            (AgentGap::Stopped, "the agent is stopped or silent"),
-            (AgentGap::Paused, "the agent is paused"),
-            (AgentGap::NoOffer, "the agent is older, or has just started"),
+        for (obstacle, why) in [
+            (AgentObstacle::Absent, "no agent runs there"),
+            (AgentObstacle::Stopped, "the agent is stopped or silent"),
+            (AgentObstacle::Paused, "the agent is paused"),
+            (
+                AgentObstacle::NoOffer,
+                "the agent is older, or has just started",
+            ),
         ] {
-            let losses = (self.nodes.iter()).filter(|loss| loss.online && loss.agent == Some(gap));
+            let losses =
+                (self.nodes.iter()).filter(|loss| loss.online && loss.agent == Some(obstacle));
             let nodes = Vec::from_iter(losses.map(|loss| &loss.node));
-            if has_gap && !nodes.is_empty() {
+            if lacks_memory && !nodes.is_empty() {
                 let nodes = listed(&nodes, "and");
                 notes.push(format!(
                     "Guests on {nodes} count at their full size: {why}."
                 ));
             }
         }
-        if has_gap && self.unknown_needs > 0 {
+        if lacks_memory && self.unknown_needs > 0 {
             notes.push(format!(
                 "Counted at full size until the agent has a week of data: {}.",
                 counted(self.unknown_needs, "managed VM")
             ));
         }
-        if has_gap && self.unknown_containers > 0 {
+        if lacks_memory && self.unknown_containers > 0 {
             notes.push(format!(
                 "Counted at the memory limit until the agent has a week of data: {}.",
                 counted(self.unknown_containers, "container")

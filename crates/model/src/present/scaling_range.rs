@@ -1,7 +1,9 @@
 //! The line about the range of one resource.
 
 use super::vcpus::{ADD_UDEV_RULE, cpu_limit_offer};
-use crate::{AdminLimits, AmbiguousLimit, FixedBy, Gap, Reason, Resource, ScalingRange, VmId};
+use crate::{
+    AdminLimits, AmbiguousLimit, FixedBy, Hindrance, Reason, Resource, ScalingRange, VmId,
+};
 
 impl ScalingRange {
     /// The line for the guest `vm`, which continues its name: "memory can reach 2 of the 16 GiB that you allow. Run …"
@@ -9,7 +11,7 @@ impl ScalingRange {
         let resource = self.resource;
         let key = resource.key();
         let [size, max] = [self.size, self.max].map(|value| resource.amount(value));
-        let Some(gap) = &self.gap else {
+        let Some(hindrance) = &self.hindrance else {
             return format!("{resource} {}{}.", self.growth(), self.shrinking());
         };
         let reach = self.shortfall();
@@ -21,8 +23,8 @@ impl ScalingRange {
             }
         };
         let prepare = format!("`vm-autoscale manage {vm} --prepare`");
-        match gap {
-            Gap::NotPrepared {
+        match hindrance {
+            Hindrance::NotPrepared {
                 then,
                 is_prepare_set,
             } => {
@@ -36,15 +38,17 @@ impl ScalingRange {
                     gain(*then)
                 )
             }
-            Gap::PreparationDue => {
+            Hindrance::PreparationDue => {
                 format!("{reach}. The running agent prepares the VM as soon as it may change it.")
             }
-            Gap::PreparationReverted => format!(
+            Hindrance::PreparationReverted => format!(
                 "{resource} is no longer prepared for the {max} that you allow. The agent does not overrule an undo, Revert, or a tool that keeps taking \
                  its options back. Run {prepare}, or remove `prepare: true`."
             ),
-            Gap::PowerCycle { then } => format!("{reach}. Run `qm reboot {vm}`{}.", gain(*then)),
-            Gap::OfflineVcpus => {
+            Hindrance::PowerCycle { then } => {
+                format!("{reach}. Run `qm reboot {vm}`{}.", gain(*then))
+            }
+            Hindrance::OfflineVcpus => {
                 let keeps = if self.shrinks_always && self.min < self.size {
                     ", so the agent takes none away"
                 } else {
@@ -57,23 +61,23 @@ impl ScalingRange {
                 };
                 format!("{reach}: the guest leaves new vCPUs offline{keeps}. {step}")
             }
-            Gap::NeedsCpuLimit => format!(
+            Hindrance::NeedsCpuLimit => format!(
                 "{reach}: Proxmox VE plugs vCPUs only into Linux. {}.",
                 cpu_limit_offer(vm)
             ),
-            Gap::FixedCores => {
+            Hindrance::FixedCores => {
                 format!("{reach}. Set `prepare: true` to let its cores follow cpu.max.")
             }
-            Gap::MaxBelowSize => format!(
+            Hindrance::MaxBelowSize => format!(
                 "{resource} has a maximum of {max}, below the configured {size}, so the agent takes {resource} away, and does not \
                  return it under load. If you meant growth, raise {key}.max, for example to 200%."
             ),
-            Gap::CeilingTooHigh => format!(
+            Hindrance::CeilingTooHigh => format!(
                 "{resource} has a ceiling that no longer fits this node: the VM can take so much without asking, at a boot or by \
                  deflate-on-oom, that the node's OOM killer ends a guest. Migrate a VM, or run `vm-autoscale prepare {vm} --undo` and \
                  {prepare} for a ceiling that fits."
             ),
-            Gap::NodeLacksMemory {
+            Hindrance::NodeLacksMemory {
                 most,
                 has_vms_without_range,
             } => {
@@ -87,22 +91,24 @@ impl ScalingRange {
                     "{resource} can count on {most} of the {max} that you allow, because the node has no more to spare. {step}."
                 )
             }
-            Gap::FollowsMemory { memory } => format!(
+            Hindrance::FollowsMemory { memory } => format!(
                 "{reach}: vCPUs grow only by the same factor as the memory, which can count on {}.",
                 Resource::Memory.amount(*memory)
             ),
-            Gap::NotAutomatic => format!(
+            Hindrance::NotAutomatic => format!(
                 "{resource} changes only when you run `vm-autoscale apply {vm}`: the mode is not auto."
             ),
-            Gap::MethodOff => format!("{resource} stays at {size}: {key}.method is off."),
-            Gap::AmbiguousLimit { limit } => {
+            Hindrance::MethodOff => format!("{resource} stays at {size}: {key}.method is off."),
+            Hindrance::AmbiguousLimit { limit } => {
                 format!("{resource} stays at {size}: {}.", limit.sentence(resource))
             }
-            Gap::UnusedVirtioMem { why } => {
+            Hindrance::UnusedVirtioMem { why } => {
                 format!("{reach}: {why}. `memory.method: balloon` works without that.")
             }
-            Gap::Blocked { why } => format!("{reach}: {why}."),
-            Gap::Unknown { why } => format!("the range of {resource} is not known yet: {why}."),
+            Hindrance::Blocked { why } => format!("{reach}: {why}."),
+            Hindrance::Unknown { why } => {
+                format!("the range of {resource} is not known yet: {why}.")
+            }
         }
     }
 
@@ -121,13 +127,13 @@ impl ScalingRange {
                     why: FixedBy::OneCore
                 }
         );
-        let first = match self.gap.as_ref().filter(|_| is_stuck)? {
-            Gap::UnusedVirtioMem { .. } => {
+        let first = match self.hindrance.as_ref().filter(|_| is_stuck)? {
+            Hindrance::UnusedVirtioMem { .. } => {
                 return Some("the guest uses its virtio-mem device".to_owned());
             }
-            Gap::PowerCycle { .. } => String::new(),
-            Gap::PreparationDue => "the agent has prepared the VM, and ".to_owned(),
-            Gap::NotPrepared { .. } | Gap::PreparationReverted => {
+            Hindrance::PowerCycle { .. } => String::new(),
+            Hindrance::PreparationDue => "the agent has prepared the VM, and ".to_owned(),
+            Hindrance::NotPrepared { .. } | Hindrance::PreparationReverted => {
                 format!("you have run `vm-autoscale manage {vm} --prepare`, and ")
             }
             _ => return None,
@@ -139,8 +145,7 @@ impl ScalingRange {
 
     /// The lines of both resources as one. It names a power cycle only once.
     pub fn joined(memory: &Self, cpu: &Self) -> String {
-        let waits =
-            |range: &Self| matches!(range.gap, Some(Gap::PowerCycle { then }) if then >= range.max);
+        let waits = |range: &Self| matches!(range.hindrance, Some(Hindrance::PowerCycle { then }) if then >= range.max);
         if waits(memory) && waits(cpu) {
             format!("{}. {}", memory.shortfall(), cpu.text)
         } else {

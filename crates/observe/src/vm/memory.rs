@@ -79,7 +79,7 @@ impl VmTracker {
         let (at, answers) = match self.answers() {
             Ok((at, answers)) => (at, answers.clone()),
             Err(why) => {
-                memory.ceiling = Reading::unknown(why.clone());
+                memory.total = Reading::unknown(why.clone());
                 memory.balloon.actual = Reading::unknown(why.clone());
                 memory.need = self.reported_memory(&memory.resident, why);
                 return;
@@ -95,7 +95,7 @@ impl VmTracker {
         let balloon = answers.balloon.and_then(|it| it.ok_or_else(no_device));
         let stats = answers.guest_stats.and_then(|it| it.ok_or_else(no_device));
         let dimms = answers.memory.as_ref().ok().copied();
-        memory.ceiling = known(answers.memory.map(MemorySize::total));
+        memory.total = known(answers.memory.map(MemorySize::total));
         // The balloon alone would understate a VM whose plugged memory is unknown.
         let is_whole = config.virtio_mem.is_none() || dimms.is_some();
         let actual = if is_whole {

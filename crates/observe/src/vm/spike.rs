@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::VmTracker;
 use crate::reader::SlowValues;
-use vm_autoscale_model::{LONGEST_GAP, MemoryView, Mib};
+use vm_autoscale_model::{LONGEST_INTERRUPTION, MemoryView, Mib};
 use vm_autoscale_pve::VmConfig;
 
 /// The time in which the guest must free a new peak. Linux returns free pages every 2 s (mm/page_reporting.c), and
@@ -84,8 +84,8 @@ impl Spikes {
         if before.given != now.given {
             // A balloon frees memory too, and a peak of another size says nothing about this one.
             (self.new_peak, self.found) = (None, None);
-        } else if now.peak > before.peak && at <= then + LONGEST_GAP {
-            // Only a peak between two close readings counts: after a long gap, the length of the peak is unknown.
+        } else if now.peak > before.peak && at <= then + LONGEST_INTERRUPTION {
+            // Only a peak between two close readings counts: after a long interruption, the length of the peak is unknown.
             self.new_peak = Some((before.without_cache(now.peak), at));
         }
         if let Some((peak, since)) = &mut self.new_peak {
@@ -184,8 +184,11 @@ mod tests {
         let slowly = spikes(&[calm, full, full, full, full, freed]);
         assert_eq!(slowly, [None; 6], "a program that ran for 20 s has ended");
         assert_eq!(spikes(&[calm, freed]), [None, spike]);
-        let after_gap = spikes_every(1800, &[calm, freed]);
-        assert_eq!(after_gap, [None; 2], "the peak can have lasted for minutes");
+        let after_interruption = spikes_every(1800, &[calm, freed]);
+        assert_eq!(
+            after_interruption, [None; 2],
+            "the peak can have lasted for minutes"
+        );
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! What the agent does by itself with a stopped VM of 2 cores and 4 GiB that has `prepare: true` and may have 200 %.
 
-use vm_autoscale_model::{Gap, LastBoot};
+use vm_autoscale_model::{Hindrance, LastBoot};
 
 use super::proxmox::ORIGINAL;
 use super::*;
@@ -24,10 +24,10 @@ impl Node {
         self.settle();
     }
 
-    fn memory_gap(&self) -> Option<Gap> {
+    fn memory_hindrance(&self) -> Option<Hindrance> {
         let mut preview = Prepare::new(PrepareOrder::for_limits(vm()), true);
         self.plan(&mut preview).unwrap();
-        preview.prepared.reach.ranges[1].gap.clone()
+        preview.prepared.reach.ranges[1].hindrance.clone()
     }
 }
 
@@ -62,7 +62,7 @@ fn an_edited_vm_is_prepared_like_one_that_has_always_had_that_size() {
             expected[2] = 4096;
         }
         assert_eq!(
-            (node.values(), node.memory_gap()),
+            (node.values(), node.memory_hindrance()),
             (expected, None),
             "{edits:?}"
         );
@@ -82,8 +82,8 @@ fn the_present_size_is_an_undo_and_the_maximum_is_a_ceiling() {
     let node = Node::preparing(ORIGINAL, 64);
     node.edit("balloon=4096 memory=4096");
     assert_eq!(
-        (node.values(), node.memory_gap()),
-        ([2, 4, 0, 4096], Some(Gap::PreparationReverted))
+        (node.values(), node.memory_hindrance()),
+        ([2, 4, 0, 4096], Some(Hindrance::PreparationReverted))
     );
 
     let node = Node::preparing(ORIGINAL, 6);
@@ -116,7 +116,9 @@ fn a_silent_driver_costs_the_ceiling_until_it_answers() {
     let mut node = Node::preparing(ORIGINAL, 64);
     node.see_boot(LastBoot::NoDriver);
     assert_eq!(node.values(), [2, 4, 0, 4096]);
-    assert!(matches!(node.memory_gap(), Some(Gap::Blocked { why }) if why.contains("driver")));
+    assert!(
+        matches!(node.memory_hindrance(), Some(Hindrance::Blocked { why }) if why.contains("driver"))
+    );
     node.see_boot(LastBoot::Measured {
         touched: Mib(900),
         memory: Mib(4096),

@@ -3,7 +3,7 @@
 use super::orders::Killed;
 use super::proxmox::ORIGINAL;
 use super::*;
-use vm_autoscale_model::Gap;
+use vm_autoscale_model::Hindrance;
 use vm_autoscale_pve::start_rules::{Obstacle, obstacles};
 use vm_autoscale_pve::{Hotplug, VmConfig};
 
@@ -44,11 +44,11 @@ impl Node {
         self.put(&lines.text());
     }
 
-    fn gap(&self, resource: Resource) -> Option<Gap> {
+    fn hindrance(&self, resource: Resource) -> Option<Hindrance> {
         let order = PrepareOrder::for_limits(vm());
         let reach = self.run(Prepare::new(order, true)).0.prepared.reach;
         let mut ranges = reach.ranges.into_iter();
-        ranges.find(|range| range.resource == resource)?.gap
+        ranges.find(|range| range.resource == resource)?.hindrance
     }
 
     pub(super) fn move_to(&mut self, cpus: u32, address_bits: u32) {
@@ -108,8 +108,8 @@ fn auto_leaves_a_vm_that_is_not_known_to_take_the_device_and_names_a_method_that
             (None, before.memory, None),
             "{options}"
         );
-        let Some(Gap::Blocked { why }) = node.gap(Resource::Memory) else {
-            panic!("{options}: {:?}", node.gap(Resource::Memory))
+        let Some(Hindrance::Blocked { why }) = node.hindrance(Resource::Memory) else {
+            panic!("{options}: {:?}", node.hindrance(Resource::Memory))
         };
         assert!(why.contains(obstacle) && !why.contains("secret"), "{why}");
         let Some(method) = method else {
@@ -195,8 +195,11 @@ fn cores_stop_at_the_smallest_node_that_could_run_the_vm() {
     node.power_cycle();
     node.settle();
     assert_eq!(node.next().cores, 8);
-    let gap = format!("{:?}", node.gap(Resource::Cpu));
-    assert!(gap.contains("node pve2 has only 8 CPUs"), "{gap}");
+    let hindrance = format!("{:?}", node.hindrance(Resource::Cpu));
+    assert!(
+        hindrance.contains("node pve2 has only 8 CPUs"),
+        "{hindrance}"
+    );
 }
 
 #[test]
@@ -318,7 +321,10 @@ fn the_agent_gives_up_after_revert_an_undo_or_a_tool_that_keeps_undoing() {
         node.power_cycle();
         node.settle();
         assert_eq!((node.next().cores, node.next().virtio_mem), (2, None));
-        assert_eq!(node.gap(Resource::Memory), Some(Gap::PreparationReverted));
+        assert_eq!(
+            node.hindrance(Resource::Memory),
+            Some(Hindrance::PreparationReverted)
+        );
         node.run(Prepare::new(PrepareOrder::for_limits(vm()), false));
         assert!(node.has_range());
     }

@@ -12,7 +12,7 @@ use vm_autoscale_model::{Moment, VmId};
 pub fn destroyed_guests(layout: &Layout) -> BTreeMap<VmId, Moment> {
     let mut destroyed = BTreeMap::new();
     for name in ["index.1", "index"] {
-        // A new node has no such file, and the gaps in the records show an earlier guest, too.
+        // A new node has no such file, and the interruptions in the records show an earlier guest, too.
         let _ = read_lines(&layout.tasks_dir().join(name), |line| {
             destroyed.extend(destruction(line));
             ControlFlow::Continue(())

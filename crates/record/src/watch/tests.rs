@@ -4,8 +4,8 @@ use super::*;
 use vm_autoscale_decide::{self as decide, Learned};
 use vm_autoscale_fixture::{later, memory_need, node, vm, with_methods};
 use vm_autoscale_model::{
-    Allow, Amount, Cores, CpuMethod, HandOverGap, MemoryMethod, Mib, Missing, Pause, PolicyKind,
-    Reading, Source, VmName,
+    Allow, Amount, Cores, CpuMethod, HandOverObstacle, MemoryMethod, Mib, Missing, Pause,
+    PolicyKind, Reading, Source, VmName,
 };
 
 const TICK: Duration = Duration::from_secs(1);
@@ -179,7 +179,7 @@ fn facts_that_are_damaged_a_pause_that_cannot_be_read_and_shared_files_that_refu
             cluster: false,
         });
         let vm = life.snapshot.vms.values_mut().next().unwrap();
-        let why = HandOverGap::Text("101.json cannot be understood".to_owned());
+        let why = HandOverObstacle::Text("101.json cannot be understood".to_owned());
         vm.hold = Some(Hold::HandOver { why });
     });
     for part in ["pause.json", "no space", "101.json cannot be understood"] {

@@ -45,7 +45,7 @@ fn the_record_of_a_container_is_run_with_the_methods_of_a_container() {
 }
 
 #[test]
-fn a_backtest_replays_the_records_of_proxmox_ve_and_reports_their_gaps() {
+fn a_backtest_replays_the_records_of_proxmox_ve_and_reports_their_interruptions() {
     let node = node();
     node.write_config("profiles:\n  default:\n    cpu: {max: 3}\n");
     record(&node);

@@ -257,7 +257,7 @@ fn two_actions_set_each_recommended_size_and_their_undo_restores_each_file() {
 
 #[test]
 #[ignore = "needs chromium-driver"]
-fn a_cluster_opens_on_its_failover_and_the_guests_of_all_nodes_close_the_gap() {
+fn a_cluster_opens_on_its_failover_and_the_guests_of_all_nodes_make_it_possible() {
     let (mut play, browser) = Play::open(&["--nodes", "3"]);
     for text in ["The cluster cannot lose", "21 guests, none managed"] {
         browser.says(text);

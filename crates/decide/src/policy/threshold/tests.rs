@@ -64,7 +64,7 @@ fn observation<'a>(
         configured_memory: Mib::gib(16),
         now,
         second_of_week: 0,
-        longest_gap: Duration::from_secs(300),
+        longest_interruption: Duration::from_secs(300),
         resource: Resource::Cpu,
         usage,
         allocation: Size(allocation),
@@ -192,7 +192,7 @@ fn the_throttling_by_the_old_limit_does_not_lead_to_the_next_scale_up() {
 }
 
 #[test]
-fn after_a_start_or_a_gap_a_vm_is_observed_for_the_window_before_it_shrinks() {
+fn after_a_start_or_an_interruption_a_vm_is_observed_for_the_window_before_it_shrinks() {
     let mut policy = Threshold::default();
     for start in [0, 3600] {
         let mut seconds = (5..600).step_by(5);

@@ -78,7 +78,7 @@ fn a_vm_with_unknown_readings_counts_with_the_most_memory_that_it_may_use() {
     };
     assert!(!refused(&silent, Mib::gib(4)));
     silent.memory.balloon.actual = Reading::unknown("QEMU is busy");
-    silent.memory.ceiling = Reading::unknown("QEMU is busy");
+    silent.memory.total = Reading::unknown("QEMU is busy");
     assert!(refused(&silent, Mib::gib(12)), "16 GiB may be used, 4 are");
     assert!(!refused(&silent, Mib::gib(13)));
     silent.memory.resident = Reading::unknown("there is no such file");

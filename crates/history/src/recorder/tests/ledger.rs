@@ -55,7 +55,7 @@ fn the_ledger_counts_the_allocation_of_running_vms_of_this_node() {
                 vm.container = Some(ContainerView::default());
                 vcpus(vm, 16, 0);
                 vm.memory.balloon.device = false;
-                vm.memory.ceiling = Reading::known(Mib(2048), NOW, Source::Cgroup);
+                vm.memory.total = Reading::known(Mib(2048), NOW, Source::Cgroup);
             },
             Some([Some(16_000), Some(2048)]),
         ),

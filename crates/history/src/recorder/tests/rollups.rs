@@ -22,7 +22,7 @@ fn measured(path: &Path, level: usize, to: i64) -> i64 {
 }
 
 #[test]
-fn a_query_that_ends_where_the_minutes_begin_has_no_gap() {
+fn a_query_that_ends_where_the_minutes_begin_has_no_interruption() {
     let (_dir, path) = file();
     let _add = minutes_until(&path, 65 * 3600 + 1800);
     // The minutes begin at 17:00, within the six hours that were rolled up together.

@@ -322,7 +322,7 @@ impl Watch {
         view.cpu.limit = Reading::known(limit, at, Source::Cgroup);
 
         let memory = &mut view.memory;
-        memory.ceiling = Reading::known(mib(qemu.memory), moment(asked), Source::Qemu);
+        memory.total = Reading::known(mib(qemu.memory), moment(asked), Source::Qemu);
         memory.balloon.actual = Reading::known(mib(actual), moment(asked), Source::Qemu);
         memory.balloon.deflates_on_oom = qemu.deflates_on_oom;
         memory.resident = Reading::known(mib(resident), moment(read), Source::Cgroup);
@@ -372,7 +372,7 @@ fn stopped(vm: &Vm<'_>) -> VmView {
         config.pending.clone(),
     );
     view.configured_options = config.configured_options();
-    view.cpu.ceiling = config.useful_vcpus().min(config.next().max_vcpus());
+    view.cpu.most_vcpus = config.useful_vcpus().min(config.next().max_vcpus());
     view.cpu.configured = config.plugged_vcpus();
     view.cpu.is_known_to_online = false;
     view.memory.configured = config.memory;
@@ -389,7 +389,7 @@ fn stopped(vm: &Vm<'_>) -> VmView {
         Reading::unknown(why),
     );
     (view.memory.resident, view.memory.touched) = (Reading::unknown(why), Reading::unknown(why));
-    (view.memory.ceiling, view.memory.balloon.actual) =
+    (view.memory.total, view.memory.balloon.actual) =
         (Reading::unknown(why), Reading::unknown(why));
     view.memory.need = Reading::unknown(why);
     view

@@ -67,7 +67,7 @@ impl Watch {
             out_of_memory: container.kills > kills,
         };
         let memory = &mut view.memory;
-        memory.ceiling = Reading::known(mib(container.limit), at, Source::Cgroup);
+        memory.total = Reading::known(mib(container.limit), at, Source::Cgroup);
         memory.resident = Reading::known(need.need, at, Source::Cgroup);
         memory.need = Reading::known(need, at, Source::Cgroup);
         (memory.killed, memory.offline) = (Some(container.kills), None);
@@ -85,7 +85,7 @@ impl Watch {
 
 fn outline(world: &World<'_>, vm: &Vm<'_>) -> VmView {
     let mut view = stopped(vm);
-    (view.power, view.cpu.ceiling) = (Power::Running, CPUS);
+    (view.power, view.cpu.most_vcpus) = (Power::Running, CPUS);
     view.can = capabilities(world, vm);
     view
 }
