@@ -7,9 +7,9 @@
 # Check a file with:  vm-autoscale check-config FILE
 # Show the settings of a VM and the origin of each: vm-autoscale check-config --vm 101
 
-# The time between two decisions, 1s to 1h. CPU usage is always measured every second, so that no burst is missed. The
-# memory of a VM is read between two decisions only if less than 1 GiB was available: a long interval misses peaks of
-# memory. Memory pressure and the end of a change cause an earlier decision.
+# The time between two decisions, 1s to 1h. CPU usage is always measured every second, so that no burst is missed. A
+# long interval can miss peaks of memory. A fast rise in a VM that can get more memory, memory pressure and the end of a
+# change cause an earlier decision.
 check_interval: 1s
 
 # Whether the agent keeps a hidden line with the configured size in the notes of each guest that it has changed. Without

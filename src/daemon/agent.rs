@@ -47,6 +47,13 @@ pub(super) enum Input {
     Command(commands::Continuation),
 }
 
+/// What wakes the loop between ticks.
+pub(super) enum Wake {
+    Input(Input),
+    /// See [`Inputs::visit`].
+    Visit,
+}
+
 /// The facts that do not change while the agent runs.
 pub(super) struct Process {
     pub(super) layout: Layout,
@@ -204,7 +211,10 @@ impl Agent {
             self.huge_pages
                 .follow(&self.process.layout, &snapshot, &plan);
             self.changes.begin_all(&mut plan, &self.inputs.observer);
-            self.follow_sizes(&plan);
+            self.inputs.observer.follow_decision(&snapshot, &plan);
+            for (vm, update) in &plan.upkeep.file_updates {
+                commands::update_file(self, *vm, *update);
+            }
             if snapshot.cluster.quorate.get() == Some(true) && snapshot.cluster.pause.is_none() {
                 self.changes.check_lines(&plan, &self.inputs.observer);
             }
@@ -219,17 +229,6 @@ impl Agent {
         records
             .ticks
             .record_tick(due, began, settings.check_interval);
-    }
-
-    /// Watches the guests that can grow closely, and updates the files that must follow their sizes.
-    fn follow_sizes(&mut self, plan: &Plan) {
-        self.inputs.observer.watch_closely(
-            |vm| plan.watched.contains(&vm),
-            |vm| plan.upkeep.virtio_mem.iter().any(|(other, _)| *other == vm),
-        );
-        for (vm, update) in &plan.upkeep.file_updates {
-            commands::update_file(self, *vm, *update);
-        }
     }
 
     /// Names the guests that have opted out since the last tick, and are below their configured memory.
@@ -409,12 +408,16 @@ impl Agent {
         }
     }
 
-    /// Waits for the next report of a change, or for the next step of a command.
     pub(super) async fn next_input(&mut self) -> Input {
+        next_input(&mut self.changes, &mut self.commands).await
+    }
+
+    /// Waits for an input, or until the visits have work. Inputs come first, so that a decision knows the changes that have ended.
+    pub(super) async fn next_wake(&mut self) -> Wake {
         tokio::select! {
             biased;
-            Some(report) = self.changes.next_report() => Input::ExecutorUpdate(report),
-            step = self.commands.next_step() => Input::Command(step),
+            input = next_input(&mut self.changes, &mut self.commands) => Wake::Input(input),
+            () = self.inputs.until_visit() => Wake::Visit,
         }
     }
 
@@ -565,6 +568,7 @@ impl Agent {
             executor.leave_oom_scores(&snapshot, &plan).await;
         }
         self.changes.executor.close_gaps().await;
+        self.inputs.observer.finish_visits().await;
         for (vm, size) in reduced {
             self.warn_of_reduced(vm, size);
         }
@@ -614,6 +618,15 @@ impl Agent {
         if self.process.writes() {
             self.changes.executor.recover().await;
         }
+    }
+}
+
+/// Waits for the next report of a change, or for the next step of a command.
+async fn next_input(changes: &mut Changes, commands: &mut Queue) -> Input {
+    tokio::select! {
+        biased;
+        Some(report) = changes.next_report() => Input::ExecutorUpdate(report),
+        step = commands.next_step() => Input::Command(step),
     }
 }
 

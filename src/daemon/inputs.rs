@@ -93,6 +93,16 @@ impl Inputs {
         needs.iter().any(decide::is_tight) || self.observer.has_container_under_pressure()
     }
 
+    /// See [`Observer::until_visit`].
+    pub(super) async fn until_visit(&mut self) {
+        run_in_runtime(&self.tick_runtime, self.observer.until_visit()).await;
+    }
+
+    /// See [`Observer::visit`].
+    pub(super) async fn visit(&mut self) -> bool {
+        run_in_runtime(&self.tick_runtime, self.observer.visit()).await
+    }
+
     /// Reads the node and its managed guests.
     pub(super) async fn read(&mut self, settings: &Settings, activity: &Activity) -> Readings {
         let readings = self.observer.read(settings, activity.changes());

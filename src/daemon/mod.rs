@@ -44,7 +44,7 @@ use vm_autoscale_model::ticks::SAMPLE_EVERY;
 use vm_autoscale_record::State;
 
 use crate::commands::{NodeLock, reload};
-use agent::Agent;
+use agent::{Agent, Wake};
 
 pub use cluster::learn_from_cluster;
 
@@ -187,8 +187,19 @@ async fn serve(agent: &mut Agent, signals: &mut Signals) -> &'static str {
                 agent.begin_waiting();
             }
             // Samples and ticks come first, so that many commands cannot prevent decisions.
-            input = agent.next_input() => agent.process_input(input),
+            wake = agent.next_wake() => match wake {
+                Wake::Input(input) => agent.process_input(input),
+                Wake::Visit => visit(agent).await,
+            },
         }
+    }
+}
+
+/// Carries on with the visits, and decides at once if one of them has seen a rise.
+async fn visit(agent: &mut Agent) {
+    if agent.inputs.visit().await {
+        agent.tick(Instant::now()).await;
+        agent.begin_waiting();
     }
 }
 

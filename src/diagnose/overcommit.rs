@@ -26,9 +26,8 @@ pub(super) fn beyond_safe_limit(state: &State) -> Option<Finding> {
              their size.".to_owned()
         }
         Protection::Reserve => format!(
-            " {swap} of swap space on the node, together with `vm-autoscale prepare VMID --deflate-on-oom` for all managed Linux VMs, \
-             raise the limit to at most {}.",
-            safe_overcommit(Protection::SwapAndDeflateOnOom)
+            " {swap} of swap space on the node raise the limit to at most {}.",
+            safe_overcommit(Protection::Swap)
         ),
         Protection::Swap => format!(
             " `vm-autoscale prepare VMID --deflate-on-oom` for all managed Linux VMs raises the limit to at most {}.",

@@ -35,6 +35,7 @@ mod starts;
 mod stored;
 mod transfer;
 mod turns;
+mod visits;
 mod when_needed;
 
 use std::time::Duration;

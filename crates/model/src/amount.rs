@@ -109,8 +109,8 @@ impl fmt::Display for Amount {
 /// The free memory that a guest of the configured `size` keeps above its need: 1/64 of the need, at least 512 MiB. A small guest keeps
 /// a quarter of its size, or of its need once it has outgrown that.
 ///
-/// A program that allocates 100 MB a second must not outrun the agent. The statistics are up to 2 s old, the agent
-/// reads them every second while memory is tight, and `qm` takes 1 to 1.5 s: 450 MB in all, for a guest of any size.
+/// The margin must last until a rise is seen and the guest has more. That takes half a second for a balloon or virtio-mem, which is enough
+/// for 1,000 MiB a second. DIMMs need `qm` and some seconds, which is enough for 100 MiB a second.
 /// The percentage covers the memory that the kernel of a large guest keeps free.
 pub fn memory_margin(need: Mib, size: Mib) -> Mib {
     Mib((need.0 / 64).max(512).min(size.max(need).0 / 4))

@@ -71,6 +71,7 @@ pub mod ticks;
 mod topic;
 mod user_settings;
 mod virtio_mem;
+pub mod visits;
 pub mod weekly;
 
 pub use ambiguous_limit::{AmbiguousLimit, AmbiguousLimits};

@@ -324,6 +324,20 @@ pub struct CpuUsage {
     pub qemu_threads: Option<Cores>,
 }
 
+impl CpuUsage {
+    /// The same usage for a further tick. It adds no time, so no policy counts it twice.
+    pub fn repeated(&self) -> Self {
+        let sample = CpuSample {
+            span: Duration::ZERO,
+            mean: self.samples.last().map_or(self.mean, |last| last.mean),
+        };
+        Self {
+            samples: vec![sample],
+            ..*self
+        }
+    }
+}
+
 /// The CPU usage between two readings of the counter, about a second apart. In a history, one sample covers the time in
 /// which the usage does not change.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]

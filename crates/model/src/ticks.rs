@@ -2,7 +2,7 @@
 //!
 //! The agent takes a sample every second. A tick follows the sample if the check interval has passed, a change has ended,
 //! a slot is free for a postponed change, or the sample shows a guest that is under memory pressure. A plan has no queue: a change
-//! that cannot start is decided again.
+//! that cannot start is decided again. A [visit](crate::visits) that sees a rise starts a further tick at once.
 //!
 //! The caller passes the time, as a span since any fixed moment. So the daemon, `backtest` and the tests in virtual time
 //! follow the same schedule.
@@ -14,13 +14,17 @@ use crate::{Change, ChangeResult, LiveSize, Mib, Outcome, Plan, Reason, VmId};
 /// The interval of the samples, and so the shortest time between two ticks.
 pub const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 
+/// The shortest time over which the CPU usage of a tick is measured. A tick that follows another one sooner repeats that usage, because a
+/// short burst would look like a peak.
+pub const CPU_MEASURED_FOR: Duration = Duration::from_millis(750);
+
 /// The interval of the queries to QEMU while a guest has enough memory: five ticks, which is half of the largest age of a
 /// reading.
 pub const NORMAL_INTERVAL: Duration = Duration::from_millis(4500);
 /// The interval while a guest has little memory. Proxmox VE polls guests every 2 s (QemuServer.pm: vm_start_nolock), so
 /// after new statistics the next ones come 2 s later.
 pub const LOW_MEMORY_INTERVAL: Duration = Duration::from_millis(1900);
-/// The interval while a guest is paused, can get more memory, or has little memory and its last statistics were not new.
+/// The interval while a guest is paused, boots, or has little memory and its last statistics were not new.
 pub const SHORT_INTERVAL: Duration = Duration::from_millis(900);
 
 /// Whether a program could use up the `available` memory of a guest between two ticks. The samples then include the guest.

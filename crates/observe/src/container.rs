@@ -21,7 +21,7 @@ use vm_autoscale_pve::{ContainerCgroup, PressureAlarm, VmConfig, container_capab
 
 use super::clock::TimePoint;
 use super::inspect::ContainerReadings;
-use super::meter::CpuMeter;
+use super::meter::{CpuMeter, LastUsage};
 use super::other_guests::growth_capacity;
 use super::vm::cache_misses::{CacheMisses, Counters};
 
@@ -85,6 +85,7 @@ pub(super) struct LastPressureEvents {
 #[derive(Debug, Default)]
 pub(super) struct WatchedContainer {
     meter: CpuMeter,
+    last_usage: LastUsage,
     /// The time of the last reading, and the memory at that reading.
     memory: Option<(Duration, ContainerMemory)>,
     /// The pressure events between the last two readings.
@@ -338,18 +339,28 @@ impl WatchedContainer {
         point: TimePoint,
         host: &HostSize,
     ) {
-        let read_error = self.sample_cpu(group, point);
+        let repeated = self.last_usage.repeated(point.at);
+        let read_error = if repeated.is_some() {
+            None
+        } else {
+            self.sample_cpu(group, point)
+        };
         if let Some(started) = self.started {
             view.uptime = Reading::known(point.own.since(started), point.own, Source::Cgroup);
         }
         view.cpu.vcpus = to_reading(group.cpus(), point.own);
         view.cpu.most_vcpus = host.cpus;
         view.cpu.limit = to_reading(group.common.cpu_limit(), point.own);
+        if let Some(usage) = repeated {
+            view.cpu.usage = usage;
+            return;
+        }
         if let Some(limit) = view.cpu.limit.get() {
             self.meter.under_limit(limit);
         }
         let has_limit = view.cpu.limit.get().flatten().is_some();
         view.cpu.usage = self.cpu_usage(point, group, has_limit, read_error);
+        self.last_usage.record(point.at, &view.cpu.usage);
     }
 
     /// Adds the memory limit, the occupied memory and the need to `view`.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use vm_autoscale_model::{
     CapabilityCause, MemoryActivity, MemoryNeed, Mib, Moment, PressureGauge, Reading, Source,
-    VirtioMem,
+    VirtioMem, is_little_available,
 };
 use vm_autoscale_pve::VmConfig;
 use vm_autoscale_pve::qmp::{GuestStats, MemorySize};
@@ -68,6 +68,8 @@ pub struct StatsTracker {
     system: GuestSystem,
     last: Option<(Moment, GuestStats)>,
     pressure_events: VmPressure,
+    /// The [`GuestStats::time`] of the statistics that have shown these events.
+    events_at: Option<Moment>,
     gauge: PressureGauge,
     /// Whether an allocation stalled between the last two statistics.
     has_stalled: bool,
@@ -280,14 +282,23 @@ impl StatsTracker {
 
     /// The pressure events between the previous statistics and these, of a guest that `has` this much memory.
     ///
-    /// If the statistics have not changed, the result stays the same.
+    /// If the statistics have not changed, the result stays the same. The counters are compared at most once a second, because rates over
+    /// shorter intervals would be noise.
     pub(super) fn pressure_events(
         &mut self,
         at: Moment,
         stats: &GuestStats,
         has: Mib,
     ) -> VmPressure {
+        let is_new = std::mem::replace(&mut self.events_at, stats.time()) != stats.time();
         if self.last.as_ref().is_some_and(|(then, _)| *then == at) {
+            // A further fetch in the same second must not report a kill again, or pressure that a scale-up has ended.
+            if is_new {
+                let available = stats.available.unwrap_or(has);
+                self.pressure_events.out_of_memory = false;
+                self.pressure_events.pressure &=
+                    is_little_available(has.saturating_sub(available), available);
+            }
             return self.pressure_events;
         }
         let Some((then, before)) = self.last.replace((at, stats.clone())) else {
@@ -390,7 +401,7 @@ pub fn need(
         out_of_memory: pressure_events.out_of_memory,
     };
     // The times of statistics are rounded to seconds. A reading must not be in the future.
-    Reading::known(need, at.min(now), Source::Guest)
+    Reading::known(need, stats.time().unwrap_or(at).min(now), Source::Guest)
 }
 
 /// The need of a guest that does not report statistics: all memory that it occupies on the node, including page cache.

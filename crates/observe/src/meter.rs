@@ -4,7 +4,8 @@
 
 use std::time::Duration;
 
-use vm_autoscale_model::{Cores, CpuSample, CpuUsage, Percent};
+use vm_autoscale_model::ticks::CPU_MEASURED_FOR;
+use vm_autoscale_model::{Cores, CpuSample, CpuUsage, Percent, Reading};
 use vm_autoscale_pve::cgroup::CpuStat;
 
 use super::recent::RecentCounters;
@@ -16,6 +17,22 @@ const THROTTLED_IN: Duration = Duration::from_millis(2900);
 /// The number of quota periods in [`THROTTLED_IN`], rounded up. The kernel does not count periods in which the VM was
 /// idle, so at least this number is assumed.
 const PERIODS: u64 = 30;
+
+/// The usage of the last tick that has measured it, with the time of that tick.
+#[derive(Debug, Clone, Default)]
+pub(super) struct LastUsage(Option<(Duration, Reading<CpuUsage>)>);
+
+impl LastUsage {
+    /// The usage for a tick at `at` that comes too soon for a measurement.
+    pub(super) fn repeated(&self, at: Duration) -> Option<Reading<CpuUsage>> {
+        let (then, usage) = self.0.as_ref()?;
+        (at < *then + CPU_MEASURED_FOR).then(|| usage.as_ref().map(CpuUsage::repeated))
+    }
+
+    pub(super) fn record(&mut self, at: Duration, usage: &Reading<CpuUsage>) {
+        self.0 = usage.value().map(|_| (at, usage.clone()));
+    }
+}
 
 /// The usage since the last result.
 #[derive(Debug, Clone)]
@@ -191,6 +208,24 @@ mod tests {
         meter.sample(second(2), counters(5_500_000));
         assert!(meter.read_out().is_some());
         assert_eq!(meter.read_out(), None, "read out already");
+    }
+
+    #[test]
+    fn a_tick_between_two_seconds_repeats_the_usage_without_its_time() {
+        let mut meter = CpuMeter::default();
+        meter.sample(second(1), counters(0));
+        meter.sample(second(2), counters(500_000));
+        let source = vm_autoscale_model::Source::Cgroup;
+        let usage = Reading::known(meter.read_out().unwrap(), Default::default(), source);
+        let mut last = LastUsage::default();
+        last.record(second(2), &usage);
+        let repeated = last.repeated(Duration::from_millis(2100)).unwrap();
+        let sample = CpuSample {
+            span: Duration::ZERO,
+            mean: Cores::milli(500),
+        };
+        assert_eq!(repeated.value().unwrap().samples, [sample]);
+        assert_eq!(last.repeated(second(3)), None);
     }
 
     #[test]

@@ -1,25 +1,25 @@
 //! Schedules the queries to QEMU's monitors. A working monitor answers in 2 ms, and the tick waits for it. A monitor
 //! that does not answer is queried at growing intervals, and no tick waits for it. After two such queries it counts as
 //! slow: it gets more time and is queried less often, until a query is fast again.
+//!
+//! A [visit](vm_autoscale_model::visits) is a query that begins between the ticks. A monitor has at most one query of either kind.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
-use std::iter::from_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::VmId;
 use vm_autoscale_model::ticks::{LOW_MEMORY_INTERVAL, NORMAL_INTERVAL, SHORT_INTERVAL};
-use vm_autoscale_pve::qmp::{self, Answers, Questions};
+use vm_autoscale_pve::qmp::{self, Answers, Polling, Questions};
 
 /// The number of monitors that are queried at the same time.
 const AT_A_TIME: usize = 16;
-/// The same for slow monitors, which must not delay the others. On an overloaded node, all are slow.
+/// The same for slow monitors and for visits, which must not delay the others. On an overloaded node, all are slow.
 const SLOW_AT_A_TIME: usize = 64;
 /// The time that a tick waits for all answers. Later answers are used in the next tick.
 const WITHIN: Duration = Duration::from_millis(250);
@@ -39,8 +39,8 @@ pub(super) enum GuestState {
         /// Whether the last statistics were new.
         has_new_statistics: bool,
     },
-    /// The guest depends on the agent for more memory.
-    CanGrow,
+    /// The guest has just started, and has not reported yet.
+    Boots,
     /// The guest is paused or sleeps. It can be busy as soon as it resumes.
     Paused,
     /// Nothing is known of this QEMU process.
@@ -55,17 +55,26 @@ pub(super) struct Question {
     pub(super) questions: Questions,
 }
 
-/// The answers of QEMU, or the reason why there are none.
-pub(super) type QueryResult = (VmId, Result<Answers, String>);
+/// A query that has ended.
+#[derive(Debug)]
+pub(super) struct Ended {
+    pub(super) vm: VmId,
+    pub(super) polling: Polling,
+    /// The answers of QEMU, or the reason why there are none.
+    pub(super) answers: Result<Answers, String>,
+    /// Whether the VM was changed during the query. The answers can then have the old sizes.
+    pub(super) is_outdated: bool,
+    took: Duration,
+}
 
 /// The time and the result of the last query of each monitor.
 #[derive(Debug)]
 pub(super) struct Monitors {
     queries: BTreeMap<VmId, QueryState>,
-    /// The results that were not taken yet, at most one for each VM.
-    results: mpsc::UnboundedReceiver<(QueryResult, Duration)>,
-    /// Takes a result, and the time that its query took.
-    report: mpsc::UnboundedSender<(QueryResult, Duration)>,
+    results: mpsc::UnboundedReceiver<Ended>,
+    report: mpsc::UnboundedSender<Ended>,
+    /// The results that were received and not taken yet.
+    ended: Vec<Ended>,
     slots: Arc<Semaphore>,
     slow_slots: Arc<Semaphore>,
     runtime: Handle,
@@ -76,6 +85,7 @@ struct QueryState {
     at: Instant,
     /// Whether the query is still running.
     is_running: bool,
+    is_visit: bool,
     /// The number of consecutive queries without an answer.
     silent: u32,
     /// The time that the last query took, if the monitor is slow.
@@ -94,45 +104,93 @@ impl Monitors {
             queries: BTreeMap::new(),
             results,
             report,
+            ended: Vec::new(),
             slots: Arc::new(Semaphore::new(AT_A_TIME)),
             slow_slots: Arc::new(Semaphore::new(SLOW_AT_A_TIME)),
             runtime,
         }
     }
 
-    /// Queries the monitors that are due. Returns the answers that have arrived, including late ones of earlier calls.
-    pub(super) async fn query_due(
-        &mut self,
-        layout: &Layout,
-        questions: Vec<Question>,
-    ) -> Vec<QueryResult> {
+    /// Starts the queries that are due. Returns those that a tick can wait for: their monitors answered fast the last time.
+    pub(super) fn start_due(&mut self, layout: &Layout, questions: Vec<Question>) -> Vec<VmId> {
         let now = Instant::now();
-        // The tick waits only for monitors that answered fast the last time. Each of their queries has a sender until it ends.
-        let (awaited, mut all_ended) = mpsc::channel(1);
+        let mut prompt = Vec::new();
         for question in questions {
-            let before = self.queries.get(&question.vm).copied();
+            let before = self.queries.get(&question.vm);
             if before.is_some_and(|query| !query.is_due(question.guest_state, now)) {
                 continue;
             }
-            let query = QueryState::start(question.vm, before, now);
-            self.queries.insert(question.vm, query);
-            let is_slow = query.slow.is_some();
-            let awaited = (query.silent == 0 && !is_slow).then(|| awaited.clone());
-            self.start_query(layout, question, is_slow, awaited);
+            if before.is_none_or(|query| query.is_prompt()) {
+                prompt.push(question.vm);
+            }
+            self.start(layout, question);
         }
-        drop(awaited);
-        let _ = timeout_at(now + WITHIN, all_ended.recv()).await;
-        let current = |((vm, answers), took): (QueryResult, Duration)| {
-            let query = self.queries.get_mut(&vm)?;
-            query.end(
-                answers.as_ref().is_ok_and(|it| !it.is_memory_cut_off()),
-                took,
-            );
-            (!query.is_outdated).then_some((vm, answers))
+        prompt
+    }
+
+    /// Whether the monitor of `vm` can take a visit now. One miss does not count: Proxmox VE can have held the monitor.
+    pub(super) fn is_free(&self, vm: VmId) -> bool {
+        self.queries.get(&vm).is_none_or(|query| {
+            let is_healthy = query.silent <= 1 && query.slow.is_none();
+            !query.is_running && (is_healthy || query.is_due(GuestState::Unknown, Instant::now()))
+        })
+    }
+
+    /// Waits until all visits have ended, unless they hang.
+    pub(super) async fn finish_visits(&mut self) {
+        let all_ended = async {
+            while self
+                .queries
+                .values()
+                .any(|query| query.is_running && query.is_visit)
+            {
+                self.next_end().await;
+            }
         };
-        from_fn(|| self.results.try_recv().ok())
-            .filter_map(current)
-            .collect()
+        let _ = timeout(qmp::LONG_BORROW * 2, all_ended).await;
+    }
+
+    /// The VMs with a running query whose monitors answered fast the last time.
+    pub(super) fn running(&self) -> impl Iterator<Item = VmId> {
+        let queries = self.queries.iter();
+        let running = queries.filter(|(_, query)| query.is_running && query.is_prompt());
+        running.map(|(vm, _)| *vm)
+    }
+
+    /// Waits until the queries to `vms` have ended, but not longer than a tick can.
+    pub(super) async fn wait_for(&mut self, mut vms: Vec<VmId>) {
+        let deadline = Instant::now() + WITHIN;
+        loop {
+            vms.retain(|vm| self.queries.get(vm).is_some_and(|query| query.is_running));
+            if vms.is_empty() || timeout_at(deadline, self.next_end()).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Waits until a further query has ended. The future can be dropped without a loss.
+    pub(super) async fn next_end(&mut self) {
+        // The channel stays open, because `self` has a sender.
+        if let Some(ended) = self.results.recv().await {
+            self.record(ended);
+        }
+    }
+
+    /// The queries that have ended since the last call.
+    pub(super) fn take_ended(&mut self) -> Vec<Ended> {
+        while let Ok(ended) = self.results.try_recv() {
+            self.record(ended);
+        }
+        std::mem::take(&mut self.ended)
+    }
+
+    fn record(&mut self, mut ended: Ended) {
+        if let Some(query) = self.queries.get_mut(&ended.vm) {
+            let has_answered = (ended.answers.as_ref()).is_ok_and(|it| !it.is_memory_cut_off());
+            query.end(has_answered, ended.took);
+            ended.is_outdated = query.is_outdated;
+            self.ended.push(ended);
+        }
     }
 
     /// Drops the answers of a running query to `vm`, which was changed: they can have the old sizes.
@@ -156,18 +214,24 @@ impl Monitors {
             .count()
     }
 
-    /// Starts a query, which drops `awaited` after it has sent its result.
-    fn start_query(
-        &self,
-        layout: &Layout,
-        question: Question,
-        is_slow: bool,
-        awaited: Option<mpsc::Sender<Infallible>>,
-    ) {
+    /// Starts a query, whether it is due or not.
+    pub(super) fn start(&mut self, layout: &Layout, question: Question) {
         let Question { vm, questions, .. } = question;
-        let (slots, limit) = match is_slow {
-            true => (Arc::clone(&self.slow_slots), qmp::LONG_BORROW),
-            false => (Arc::clone(&self.slots), qmp::BORROW),
+        let query = QueryState {
+            is_visit: questions.polling == Polling::Fetch,
+            ..QueryState::start(vm, self.queries.get(&vm).copied(), Instant::now())
+        };
+        self.queries.insert(vm, query);
+        let is_slow = query.slow.is_some();
+        let limit = if is_slow {
+            qmp::LONG_BORROW
+        } else {
+            qmp::BORROW
+        };
+        let slots = if is_slow || query.is_visit {
+            Arc::clone(&self.slow_slots)
+        } else {
+            Arc::clone(&self.slots)
         };
         let socket = layout.qmp_socket(vm);
         let report = self.report.clone();
@@ -178,8 +242,13 @@ impl Monitors {
             // Queries that wait for a slot stay small.
             let answers = Box::pin(qmp::query_monitor_for(questions, &socket, limit)).await;
             // The receiver is gone only if the agent stops.
-            let _ = report.send(((vm, answers.map_err(|e| e.to_string())), began.elapsed()));
-            drop(awaited);
+            let _ = report.send(Ended {
+                vm,
+                polling: questions.polling,
+                answers: answers.map_err(|error| error.to_string()),
+                is_outdated: false,
+                took: began.elapsed(),
+            });
         });
     }
 }
@@ -193,10 +262,15 @@ impl QueryState {
             early: Duration::from_secs(early.into()),
             at: now,
             is_running: true,
+            is_visit: false,
             is_outdated: false,
             silent: before.map_or(0, |query| query.silent),
             slow: before.and_then(|query| query.slow),
         }
+    }
+
+    fn is_prompt(self) -> bool {
+        self.silent == 0 && self.slow.is_none()
     }
 
     /// Stores that the query has ended after `took`.
@@ -226,7 +300,7 @@ impl QueryState {
                 GuestState::Tight {
                     has_new_statistics: false,
                 }
-                | GuestState::CanGrow
+                | GuestState::Boots
                 | GuestState::Paused,
             ) => SHORT_INTERVAL,
             (0, GuestState::Calm) => NORMAL_INTERVAL - self.early,
@@ -253,6 +327,7 @@ mod tests {
         QueryState {
             at: Instant::now(),
             is_running: false,
+            is_visit: false,
             early: Duration::ZERO,
             slow: None,
             is_outdated: false,
@@ -291,7 +366,7 @@ mod tests {
             1
         );
         assert_eq!(pause(0, GuestState::Paused), 1);
-        assert_eq!(pause(0, GuestState::CanGrow), 1);
+        assert_eq!(pause(0, GuestState::Boots), 1);
         assert_eq!(pause(0, GuestState::Unknown), 0);
         let silent = [1, 2, 3, 4, 5, 6, 99].map(|n| {
             pause(
@@ -327,22 +402,24 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_result_of_a_query_from_before_a_change_is_dropped() {
-        let (layout, vm) = (
-            Layout::new(std::path::Path::new("/nonexistent")),
-            VmId::try_from(101).unwrap(),
-        );
+    async fn the_result_of_a_query_from_before_a_change_is_outdated() {
+        let vm = VmId::try_from(101).unwrap();
         let mut monitors = Monitors::new(Handle::current());
         for is_changed in [true, false] {
             let query = QueryState::start(vm, monitors.queries.get(&vm).copied(), Instant::now());
             monitors.queries.insert(vm, query);
-            let result = (vm, Ok(Answers::timed_out()));
-            monitors.report.send((result, qmp::BORROW)).unwrap();
+            let ended = Ended {
+                vm,
+                polling: Polling::Leave,
+                answers: Ok(Answers::timed_out()),
+                is_outdated: false,
+                took: qmp::BORROW,
+            };
+            monitors.report.send(ended).unwrap();
             if is_changed {
                 monitors.changed(vm);
             }
-            let results = monitors.query_due(&layout, Vec::new()).await;
-            assert_eq!(results.is_empty(), is_changed);
+            assert_eq!(monitors.take_ended()[0].is_outdated, is_changed);
             assert!(!monitors.queries[&vm].is_running);
         }
     }
@@ -360,12 +437,19 @@ mod tests {
             guest_state: GuestState::Unknown,
             questions: Questions::SIZES,
         };
-        let first = monitors.query_due(&layout, vec![question()]).await;
-        assert!(matches!(first.as_slice(), [(_, Err(_))]), "{first:?}");
+        let awaited = monitors.start_due(&layout, vec![question()]);
+        monitors.wait_for(awaited).await;
+        let first = monitors.take_ended();
+        assert!(first[0].answers.is_err(), "{first:?}");
+        assert!(monitors.is_free(vm), "one miss stops no visit");
         tokio::time::sleep(Duration::from_millis(950)).await;
-        let again = monitors.query_due(&layout, vec![question()]).await;
-        assert!(again.is_empty(), "it is asked, and not waited for");
+        let awaited = monitors.start_due(&layout, vec![question()]);
+        assert!(awaited.is_empty(), "it is asked, and not waited for");
         assert_eq!(monitors.silent(), 1);
         assert!(monitors.queries[&vm].is_running);
+        monitors.next_end().await;
+        assert!(!monitors.is_free(vm), "a slow monitor gets fewer visits");
+        tokio::time::sleep(SLOW_INTERVAL).await;
+        assert!(monitors.is_free(vm));
     }
 }

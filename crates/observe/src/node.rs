@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{CpuTimes, NodeMemory, in_fast_cpus, khugepaged};
+use vm_autoscale_model::ticks::CPU_MEASURED_FOR;
 use vm_autoscale_model::{Cores, HostView, MemoryDemand, Mib, Moment, Reading, Source, Unselected};
 
 use super::recent::RecentCounters;
@@ -22,6 +23,8 @@ pub(super) struct Node {
     recent: RecentCounters<CpuTimes>,
     /// The number of logical CPUs, and their capacity in performance cores.
     capacity: Option<(Cores, Cores)>,
+    /// The time and the result of the last measurement of the CPUs.
+    used: Option<(Duration, f64)>,
     strain: Strain,
     /// The least and the most available memory since [`Self::has_memory_moved`] was last true.
     available: Option<(Mib, Mib)>,
@@ -33,6 +36,7 @@ impl Default for Node {
             last: None,
             recent: RecentCounters::spanning(CPU_MEAN_SPAN),
             capacity: None,
+            used: None,
             strain: Strain::default(),
             available: None,
         }
@@ -116,6 +120,11 @@ impl Node {
 
     /// The used fraction of all CPU time: the mean since the last reading or of the last seconds, whichever is larger.
     fn used(&mut self, at: Duration, times: CpuTimes) -> Result<f64, String> {
+        if let Some((then, used)) = self.used
+            && at < then + CPU_MEASURED_FOR
+        {
+            return Ok(used);
+        }
         let last = self.last.replace(times);
         let Some(since_last) = last.and_then(|last| times.used_since(last)) else {
             self.recent.restart(at, times);
@@ -124,7 +133,9 @@ impl Node {
         self.recent.push(at, times);
         let recent = self.recent.first();
         let recent = recent.and_then(|first| times.used_since(first));
-        Ok(recent.map_or(since_last, |recent| recent.max(since_last)))
+        let used = recent.map_or(since_last, |recent| recent.max(since_last));
+        self.used = Some((at, used));
+        Ok(used)
     }
 }
 

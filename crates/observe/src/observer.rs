@@ -1,6 +1,7 @@
 //! The observer: reads /etc/pve, the node and all managed guests.
 
 mod sources;
+mod visits;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use tokio::sync::Notify;
 
 use vm_autoscale_host::Job;
 use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::visits::Visits;
 use vm_autoscale_model::{
     AutoBallooned, Boundary, Candidate, Cores, FailoverFit, HostView, Limits, MemoryDemand,
     MemoryNeed, Mib, NodeName, OtherNode, Percent, Power, Reading, RunningChange, Selection,
@@ -26,10 +28,10 @@ use super::clock::{OwnClock, TimePoint};
 use super::container::{ContainerReading, WatchedContainer};
 use super::files::{Files, GuestEntry, Listing, OptionalFiles, ReadSizes};
 use super::late::Undelivered;
-use super::monitors::{Monitors, Question};
+use super::monitors::Monitors;
 use super::node::Node;
 use super::other_guests::{OtherGuest, OtherReading};
-use super::reader::{Depth, Numbers, Reader};
+use super::reader::{Depth, Numbers, Reader, ReaderResult};
 use super::survey::LocalGuest;
 use super::vm::{NodeFacts, Subject, VmTracker};
 use super::workers::Workers;
@@ -60,8 +62,8 @@ pub struct Observer {
     has_container_under_pressure: bool,
     /// Notified when a container waits for memory.
     alarm: Arc<Notify>,
-    /// The readers of the VMs. A result has the start of its reading and its depth.
-    readers: Workers<VmId, Reader, (Duration, Depth, Numbers)>,
+    /// The readers of the VMs.
+    readers: Workers<VmId, Reader, ReaderResult>,
     undelivered: Undelivered,
     /// The guests of this node that `decide` does not see, their resources, and whether they run.
     other_guests: Workers<VmId, OtherGuest, OtherReading>,
@@ -70,6 +72,7 @@ pub struct Observer {
     /// `ballooning-target` at the last reading of /etc/pve.
     ballooning_target: Percent,
     monitors: Monitors,
+    visits: Visits,
     /// The failures since the last call of `take_failures`.
     failures: Vec<(Boundary, String)>,
     host: Node,
@@ -104,6 +107,7 @@ impl Observer {
             arrivals: Arrivals::default(),
             ballooning_target: AutoBallooned::DEFAULT_TARGET,
             monitors: Monitors::new(Handle::current()),
+            visits: Visits::default(),
             failures: Vec::new(),
             host: Node::default(),
             background: Handle::current(),
@@ -141,19 +145,6 @@ impl Observer {
         self.has_container_under_pressure
     }
 
-    /// Reads the memory of the VMs for which `can_grow` is true every second from now on, and has QEMU poll them as often.
-    /// `is_plugging` names the VMs on whose virtio-mem device the agent works without a change of their size.
-    pub fn watch_closely(
-        &mut self,
-        can_grow: impl Fn(VmId) -> bool,
-        is_plugging: impl Fn(VmId) -> bool,
-    ) {
-        for (vm, watched) in &mut self.watched {
-            watched.can_grow = can_grow(*vm);
-            watched.is_plugging = is_plugging(*vm);
-        }
-    }
-
     /// Reads these `guests` like managed ones while they are on this node, even if the settings do not select them.
     pub fn also_read(&mut self, guests: impl Iterator<Item = VmId>) {
         self.also_read = guests.collect();
@@ -164,27 +155,17 @@ impl Observer {
         self.listed.get(&vm)?.config.as_ref().ok()
     }
 
-    /// Reads the memory of guests that have little of it, or can get more. Returns their needs.
+    /// Reads the memory of the guests that have little of it. Returns their needs.
     pub async fn tight_memory(&mut self) -> Vec<MemoryNeed> {
-        let now = self.clock.now().own;
-        let tight = self
-            .watched
-            .iter_mut()
-            .filter(|(_, vm)| vm.can_grow || vm.is_tight());
+        let tight = self.watched.iter().filter(|(_, vm)| vm.is_tight());
         let questions = tight.filter_map(|(vm, watched)| {
-            let (pid, vcpus) = (watched.pid()?, !watched.names_vcpus());
-            Some(watched.question(*vm, pid, vcpus, now))
+            Some(watched.question(*vm, watched.pid()?, !watched.names_vcpus()))
         });
-        let questions: Vec<Question> = questions.collect();
-        if questions.is_empty() {
-            return Vec::new();
-        }
-        self.ask_monitors(questions).await;
+        let awaited = self.monitors.start_due(&self.layout, questions.collect());
+        self.monitors.wait_for(awaited).await;
+        self.take_answers();
         let point = self.clock.now();
-        let tight = self
-            .watched
-            .values()
-            .filter(|vm| vm.can_grow || vm.is_tight());
+        let tight = self.watched.values().filter(|vm| vm.is_tight());
         tight.filter_map(|vm| vm.memory_need(point)).collect()
     }
 
@@ -201,6 +182,7 @@ impl Observer {
     pub fn changed(&mut self, vm: VmId) {
         self.undelivered.changed(vm, self.clock.elapsed());
         self.monitors.changed(vm);
+        self.visits.expect_move(vm, self.clock.elapsed());
         if let Some(watched) = self.watched.get_mut(&vm) {
             watched.forget_answers();
         }

@@ -79,6 +79,15 @@ pub(super) struct CpuTime {
     pub(super) stat: Result<CpuStat, String>,
 }
 
+/// The result of a [`Reader`].
+#[derive(Debug)]
+pub(super) enum ReaderResult {
+    /// The start of the reading, its depth and its numbers.
+    Numbers(Duration, Depth, Box<Numbers>),
+    /// See [`Reader::vcpu_time`].
+    VcpuTime(Option<Duration>),
+}
+
 /// The result of one reading.
 #[derive(Debug, Clone)]
 pub(super) struct Numbers {
@@ -125,6 +134,12 @@ impl Reader {
             cpu: CpuTime { at, stat },
             process,
         }
+    }
+
+    /// The time for which all vCPUs of the last listing have run; `None` if the threads have changed or do not report it.
+    pub(super) fn vcpu_time(&mut self) -> Option<Duration> {
+        let threads = self.listing.as_mut()?.vcpus.read()?;
+        Some(threads.iter().map(|thread| thread.time).sum())
     }
 
     fn process(

@@ -19,13 +19,13 @@ use vm_autoscale_model::{
 use vm_autoscale_pve::ladder::DimmLimits;
 use vm_autoscale_pve::online_vcpus::OnlineVcpus;
 use vm_autoscale_pve::process::VcpuThread;
-use vm_autoscale_pve::qmp::{Answers, Questions, Status};
+use vm_autoscale_pve::qmp::{Answers, Polling, Questions, Status};
 use vm_autoscale_pve::{GuestResources, Running, TargetSize, VmConfig, capabilities};
 
 use super::clock::TimePoint;
 use super::guest::{self, GuestSystem, StatsTracker};
 use super::inspect::VmReadings;
-use super::meter::CpuMeter;
+use super::meter::{CpuMeter, LastUsage};
 use super::monitors::{GuestState, Question};
 use super::reader::{CpuTime, ProcessNumbers};
 
@@ -33,6 +33,7 @@ use super::reader::{CpuTime, ProcessNumbers};
 #[derive(Debug, Default)]
 pub(super) struct VmTracker {
     meter: CpuMeter,
+    last_usage: LastUsage,
     online: OnlineVcpus,
     boot: boot::Boot,
     tracker: StatsTracker,
@@ -53,8 +54,10 @@ pub(super) struct VmTracker {
     stamp_time: Option<(Moment, Option<Moment>)>,
     /// Whether the last query returned new statistics.
     has_new_statistics: bool,
-    /// Whether the agent would give the guest more memory for a rise.
-    pub(super) can_grow: bool,
+    /// The time of the last fetch that the guest has answered.
+    fetched: Option<Moment>,
+    /// Whether the guest gets [visits](vm_autoscale_model::visits), because the agent would give it more memory for a rise.
+    pub(super) is_visited: bool,
     /// Whether the agent is working on the virtio-mem device.
     pub(super) is_plugging: bool,
     /// Whether the guest has just started and has not reported yet. On a full node, its first report gives it a target.
@@ -65,10 +68,20 @@ pub(super) struct VmTracker {
     may_be_booting: bool,
     /// See [`VmReadings::offline`].
     offline: Option<Mib>,
-    /// Whether QEMU polls the guest every second, and whether it does after the last question.
-    polls_every_second: (bool, bool),
+    pub(super) polling: PollingState,
     /// The report of `pvesh`, if direct readings are missing.
     pub(super) reported: Option<(Moment, GuestResources)>,
+}
+
+/// What is known about QEMU's polling of the guest.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum PollingState {
+    /// The agent only reads, as in a dry run.
+    #[default]
+    NotOurs,
+    /// A fetch of this agent or of an earlier one can have ended halfway.
+    MayBeOff,
+    On,
 }
 
 /// The data that all VMs of the node share.
@@ -108,34 +121,48 @@ impl VmTracker {
         self.pid
     }
 
-    /// The query to the QEMU process `pid` of `vm`. `vcpus` says whether it includes the vCPUs, which is necessary only if
+    /// The regular query to the QEMU process `pid` of `vm`. `vcpus` says whether it includes the vCPUs, which is necessary only if
     /// QEMU does not report their threads.
-    ///
-    /// A guest that can grow is read every second, but a rise shows in its statistics alone. Its sizes are read only as often as those
-    /// of any other guest, unless they move.
-    pub(super) fn question(&mut self, vm: VmId, pid: u32, vcpus: bool, now: Moment) -> Question {
+    pub(super) fn question(&self, vm: VmId, pid: u32, vcpus: bool) -> Question {
         let last = self.answers().ok().filter(|_| self.pid == Some(pid));
-        let memory = last.and_then(|(_, answers)| answers.memory.as_ref().ok().copied());
-        let total_shows_moves = self.tracker.system() == GuestSystem::Linux && !self.is_plugging;
-        let at_rest = last
-            .filter(|(at, _)| {
-                self.can_grow && total_shows_moves && now.since(*at) < NORMAL_INTERVAL
-            })
-            .and_then(|(_, answers)| answers.at_rest());
-        // The interval of Proxmox VE is 2 s (QemuServer.pm: vm_start_nolock).
-        let seconds = if self.can_grow { 1 } else { 2 };
-        self.polls_every_second.1 = self.can_grow;
+        let polling = match self.polling {
+            PollingState::MayBeOff => Polling::TurnOn,
+            PollingState::NotOurs | PollingState::On => Polling::Leave,
+        };
         Question {
             vm,
             guest_state: self.guest_state(pid),
             questions: Questions {
                 vcpus,
                 disk_reads: self.cache_misses.is_due,
-                memory,
-                statistics_every: (self.polls_every_second.0 != self.can_grow).then_some(seconds),
-                at_rest,
+                memory: last.and_then(|(_, answers)| answers.memory.as_ref().ok().copied()),
+                polling,
+                at_rest: None,
             },
         }
+    }
+
+    /// The query of a visit; `None` if the VM does not run.
+    ///
+    /// A rise shows in the statistics alone, so the sizes are read only if they move or are getting old. A visit defers the regular query,
+    /// and the sizes must last until then.
+    pub(super) fn visit(&mut self, vm: VmId, now: Moment) -> Option<Question> {
+        let mut question = self.question(vm, self.pid?, !self.names_vcpus());
+        let total_shows_moves = self.tracker.system() == GuestSystem::Linux && !self.is_plugging;
+        if let Ok((at, answers)) = self.answers()
+            && total_shows_moves
+            && now.since(at) < NORMAL_INTERVAL / 2
+        {
+            question.questions.at_rest = answers.at_rest();
+        }
+        question.questions.polling = Polling::Fetch;
+        self.polling = PollingState::MayBeOff;
+        Some(question)
+    }
+
+    /// Whether the next decision lacks the answers of QEMU, because the VM was changed.
+    pub(super) fn lacks_answers(&self) -> bool {
+        self.answers.is_none()
     }
 
     /// Whether QEMU reports the threads of its vCPUs.
@@ -146,17 +173,18 @@ impl VmTracker {
 
     /// The state of the guest, if the process is still `pid`.
     fn guest_state(&self, pid: u32) -> GuestState {
-        match &self.answers {
-            Some((_, Ok(answers))) if self.pid == Some(pid) => match self.is_tight() {
-                // Repeated sizes would become too old during the pause of a calm guest.
-                _ if self.can_grow || self.boots || answers.repeats_sizes => GuestState::CanGrow,
-                true => GuestState::Tight {
-                    has_new_statistics: self.has_new_statistics,
-                },
-                false if self.is_paused() => GuestState::Paused,
-                false => GuestState::Calm,
-            },
-            _ => GuestState::Unknown,
+        if self.answers().is_err() || self.pid != Some(pid) {
+            GuestState::Unknown
+        } else if self.boots {
+            GuestState::Boots
+        } else if self.is_tight() && !self.is_visited {
+            GuestState::Tight {
+                has_new_statistics: self.has_new_statistics,
+            }
+        } else if self.is_paused() {
+            GuestState::Paused
+        } else {
+            GuestState::Calm
         }
     }
 
@@ -191,9 +219,6 @@ impl VmTracker {
     /// Stores the answers of QEMU.
     pub(super) fn answered(&mut self, point: TimePoint, answers: Result<Answers, String>) {
         let answers = answers.map(|mut answers| {
-            if !answers.are_cut_off() {
-                self.polls_every_second.0 = self.polls_every_second.1;
-            }
             self.cache_misses
                 .record(point.own, &answers, self.tracker.system());
             answers.guest_stats = answers.guest_stats.and_then(|stats| match stats {
@@ -202,6 +227,9 @@ impl VmTracker {
                         Some(stamp) => Some(self.own_time_of(stamp, point)?),
                         None => None,
                     };
+                    let fetched = stats.fetched.map(|at| point.own - point.now.since(at));
+                    self.fetched = self.fetched.max(fetched);
+                    stats.fetched = self.fetched;
                     Ok(Some(stats))
                 }
                 None => Ok(None),
@@ -306,7 +334,6 @@ impl VmTracker {
         {
             return unmeasured_view(vm, owner, config, Power::Stopped);
         }
-        self.sample(time);
         let mut view = unmeasured_view(vm, owner, config, self.power());
         view.resumed = process.resumed;
         view.memory.balloon.deflates_on_oom = self.tracker.system() == GuestSystem::DeflatingLinux;

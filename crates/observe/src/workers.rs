@@ -71,13 +71,24 @@ where
         items: Vec<(K, I)>,
         work: impl Fn(K, &mut W, I) -> R + Send + Sync + 'static,
     ) -> Results<K, R> {
+        let listed = BTreeSet::from_iter(items.iter().map(|(key, _)| *key));
+        let results = self.run_some(items, work).await;
+        self.idle.retain(|key, _| listed.contains(key));
+        results
+    }
+
+    /// As [`Self::run`], but the workers of other items stay.
+    pub(super) async fn run_some<I: Send + 'static>(
+        &mut self,
+        items: Vec<(K, I)>,
+        work: impl Fn(K, &mut W, I) -> R + Send + Sync + 'static,
+    ) -> Results<K, R> {
         let late = self.take_back_late();
-        let mut idle = std::mem::take(&mut self.idle);
         let free = items
             .into_iter()
             .filter(|(key, _)| !self.busy.contains(key));
         let queue: VecDeque<(K, W, I)> = free
-            .map(|(key, item)| (key, idle.remove(&key).unwrap_or_default(), item))
+            .map(|(key, item)| (key, self.idle.remove(&key).unwrap_or_default(), item))
             .collect();
         let most = HANGING_READINGS.saturating_sub(self.busy.len());
         self.busy.extend(queue.iter().map(|(key, ..)| *key));

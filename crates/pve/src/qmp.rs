@@ -11,6 +11,7 @@ mod plug_limit;
 mod save;
 mod session;
 mod single;
+mod statistics;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,7 +20,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub use answers::{
-    Answers, AtRest, Balloon, CutOff, GuestStats, MemorySize, QueryResult, Questions, Status, Vcpu,
+    Answers, AtRest, Balloon, CutOff, MemorySize, QueryResult, Questions, Status, Vcpu,
 };
 use connection::Connection;
 pub use plug_limit::PlugLimit;
@@ -30,6 +31,7 @@ pub use single::{
     query_allocated, query_balloon, query_memory, query_status, query_vcpus, query_version,
     replace_request, save_status, set_size,
 };
+pub use statistics::{GuestStats, Polling};
 
 /// The usual time limit of one connection to the monitor. Measured on small shared machines: a whole visit takes 1.5 to
 /// 3.5 ms, and 44 ms at the 99th percentile of a busy one. The clients of Proxmox VE wait at least 3 s for the monitor

@@ -375,7 +375,34 @@ impl Node {
 
     /// The command line of `vm-autoscale` on this node.
     pub fn agent_process<A: AsRef<str>>(&self, arguments: impl IntoIterator<Item = A>) -> Process {
-        let mut process = process::bound(&super::programs::agent());
+        self.process_of(&super::programs::agent(), arguments)
+    }
+
+    /// Starts another build of the daemon.
+    pub fn daemon_of(&self, program: &Path) -> Daemon {
+        Daemon::start(self.process_of(program, ["run"]), self.root())
+    }
+
+    /// The requests that the monitors get while `during` runs, each with its VM.
+    pub fn monitor_requests(&self, during: impl FnOnce()) -> Vec<(u32, serde_json::Value)> {
+        let log = self.state("qmp.log");
+        fs::write(&log, "").unwrap();
+        during();
+        let text = fs::read_to_string(&log).unwrap();
+        fs::remove_file(log).unwrap();
+        let request = |line: &str| {
+            let (vm, request) = line.split_once(' ')?;
+            Some((vm.parse().ok()?, serde_json::from_str(request).ok()?))
+        };
+        text.lines().filter_map(request).collect()
+    }
+
+    fn process_of<A: AsRef<str>>(
+        &self,
+        program: &Path,
+        arguments: impl IntoIterator<Item = A>,
+    ) -> Process {
+        let mut process = process::bound(program);
         process.arg("--root").arg(self.root());
         let unit = include_str!("../../../debian/vm-autoscale.service").lines();
         process.envs(unit.filter_map(|line| line.strip_prefix("Environment=")?.split_once('=')));

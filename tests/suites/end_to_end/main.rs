@@ -59,6 +59,7 @@ mod true_state;
 mod upgrade;
 mod virtio_mem;
 mod virtio_mem_guests;
+mod visits;
 #[cfg(feature = "tls")]
 mod web;
 mod weekly;

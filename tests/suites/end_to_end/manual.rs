@@ -172,7 +172,7 @@ fn the_task_of_excluding_a_guest_protects_it_from_commands_for_all() {
 fn the_task_of_overcommitting_shows_the_safe_limit() {
     // The node is far from full until another VM starts.
     let has_limit = "qm set 124 --memory 32768; qm start 124
-        await 'vm-autoscale status | grep \"safe up to 1.05\"'";
+        await 'vm-autoscale status | grep \"safe up to 1.10\"'";
     follow(
         "docs/overcommit.md",
         &[],

@@ -214,16 +214,6 @@ fn a_pause_names_the_guests_below_their_size_and_returns_memory_to_one_that_runs
 }
 
 #[test]
-fn qemu_polls_a_guest_every_second_while_it_has_reclaimed_memory() {
-    let (node, _daemon) = reduced(ordinary());
-    let property = serde_json::json!({"path": "machine/peripheral/balloon0", "property": "guest-stats-polling-interval"});
-    let interval = || node.monitor(101).get("qom-get", property.clone()).as_u64();
-    eventually("QEMU polls every second", || interval() == Some(1));
-    node.agent(["hint", "101", "--memory", "4GiB"]).succeeded();
-    eventually("QEMU polls as before", || interval() == Some(2));
-}
-
-#[test]
 fn the_configuration_is_checked_after_an_edit_and_not_before_a_scale_up() {
     let node = Node::with([
         Vm::new(101).balloon(OWN),

@@ -139,6 +139,7 @@ fn a_plug_during_a_migration_is_no_error_and_follows_right_afterwards() {
     let node = Node::with([stock()]);
     let daemon = node.with_virtio_mem();
     node.await_test_of_virtio_mem();
+    eventually("the test is unplugged", || node.vm(101).plugged_mib == 0);
     node.speed(1.0);
     node.set_conf(101, "lock", Some("migrate"));
     node.set_load(101, |load| load.memory_mib = Curve::Constant(3700.0));

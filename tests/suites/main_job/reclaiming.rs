@@ -47,7 +47,7 @@ fn memory_is_reclaimed_under_a_lock_and_without_quorum_and_a_restarted_agent_ret
     for command in ["status", "report", "doctor"] {
         let text = node.agent([command]).stdout;
         assert!(
-            text.contains("Overcommitted 1.2") && text.contains("safe up to 1.05"),
+            text.contains("Overcommitted 1.2") && text.contains("safe up to 1.10"),
             "{text}"
         );
     }

@@ -1,122 +1,143 @@
-//! The table of the speeds that a growing guest survives: `cargo test --test twin -- --ignored rates`.
+//! The table of the speeds that a guest survives: `cargo test --test twin -- --ignored rates`.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
 
-use vm_autoscale_twin::day::{BalloonSpeed, LARGE, LARGE_BY_THRESHOLD, System};
+use vm_autoscale_twin::day::{BalloonSpeed, LARGE, LARGE_BY_THRESHOLD, SHRINKING, System};
 use vm_autoscale_twin::rates::{ATTEMPTS, Trial};
 
 /// In MiB a second.
-const SPEEDS: [i64; 5] = [50, 100, 200, 500, 1000];
-/// The survivors of the same trials with the decision of 0.5.0, one line for each row of the table.
-const RELEASED: &str = include_str!("../../data/releases/e060d048/rates.txt");
+const SPEEDS: [i64; 6] = [50, 100, 200, 500, 1000, 2000];
+/// The survivors of the same trials with the twin of 0.7.0: the name of a trial, a colon, and a count for each speed.
+const RELEASED: &str = include_str!("../../data/twin/rates-0.7.0.txt");
 
-/// The trials without their speed, in the order of the table.
-fn rows(tag: &'static str, full: i64) -> Vec<Trial> {
+/// A VM with virtio-mem.
+const ORDINARY: Trial = Trial {
+    system: System::Linux,
+    tag: LARGE,
+    memory: 4096,
+    balloon: BalloonSpeed::KVM,
+    plugs: true,
+    is_locked: false,
+    guests: 1,
+    full: 70,
+    rises_to: 175,
+    speed: 0,
+};
+
+/// A trial for each kind and size of guest.
+fn kinds(trial: Trial) -> Vec<Trial> {
     let container = System::Container {
         has_huge_pages: true,
     };
     let kinds = [
+        (System::Linux, BalloonSpeed::KVM, true),
         (System::Linux, BalloonSpeed::KVM, false),
         (System::Linux, BalloonSpeed::EMULATED, false),
         (container, BalloonSpeed::KVM, false),
-        (System::Linux, BalloonSpeed::KVM, true),
     ];
-    let mut rows = Vec::new();
-    for (system, balloon, plugs) in kinds {
-        for memory in [2048, 4096, 16384] {
-            rows.extend([false, true].map(|is_locked| Trial {
-                system,
-                tag,
-                memory,
-                balloon,
-                plugs,
-                is_locked,
-                full,
-                speed: 0,
-            }));
-        }
+    let sizes = |(system, balloon, plugs)| {
+        [2048, 4096, 16384].map(|memory| Trial {
+            system,
+            memory,
+            balloon,
+            plugs,
+            ..trial
+        })
+    };
+    kinds.into_iter().flat_map(sizes).collect()
+}
+
+/// The speed up to which docs/figures.md says that every rise survives.
+fn stated_speed(trial: &Trial) -> i64 {
+    let has_memory_for_the_fastest = trial.memory * (100 - trial.full) >= 4096 * 30;
+    if trial.balloon == BalloonSpeed::EMULATED {
+        200
+    } else if trial.plugs && trial.guests == 1 && has_memory_for_the_fastest {
+        2000
+    } else {
+        1000
     }
-    rows
+}
+
+/// Prints the survivors of the `trials` at each speed, and fails if a rise within the stated speed is lost.
+fn check(trials: Vec<Trial>) {
+    let speeds = SPEEDS.map(|speed| format!("{speed:>10}")).concat();
+    let heading = format!("Survivors of {ATTEMPTS} attempts (0.7.0) at MiB a second");
+    let mut table = format!("\n{heading:<64}{speeds}\n");
+    let mut wrong = Vec::new();
+    for trial in trials {
+        let name = format!("{trial}:");
+        let released = RELEASED.lines().find_map(|line| line.strip_prefix(&name));
+        let mut released = released.unwrap_or_default().split_whitespace();
+        write!(table, "{name:<64}").unwrap();
+        for speed in SPEEDS {
+            let survivors = Trial { speed, ..trial }.survivors();
+            let cell = format!("{survivors} ({})", released.next().unwrap_or("?"));
+            write!(table, "{cell:>10}").unwrap();
+            if speed <= stated_speed(&trial) && survivors < ATTEMPTS * trial.guests {
+                wrong.push(format!("{name} {speed} MiB a second"));
+            }
+        }
+        table.push('\n');
+    }
+    std::io::stderr().write_all(table.as_bytes()).unwrap();
+    assert!(wrong.is_empty(), "programs are lost: {wrong:#?}");
 }
 
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn growing_guests_survive_the_stated_rates_with_both_policies() {
-    let mut table =
-        format!("\nSurvivors of {ATTEMPTS} rises from 40 % full, and in brackets with 0.5.0\n");
-    let mut released = RELEASED.lines();
-    let mut wrong = Vec::new();
-    for (policy, tag) in [("adaptive", LARGE), ("threshold", LARGE_BY_THRESHOLD)] {
-        let heading = format!("policy {policy}; MiB a second");
-        writeln!(
-            table,
-            "{heading:<40}{}",
-            SPEEDS.map(|speed| format!("{speed:>8}")).concat()
-        )
-        .unwrap();
-        let mut fastest = Vec::new();
-        for row in rows(tag, 40) {
-            let survivors = SPEEDS.map(|speed| Trial { speed, ..row }.survivors());
-            // That release had no virtio-mem.
-            let before = (!row.plugs)
-                .then(|| released.next())
-                .flatten()
-                .unwrap_or("? ? ? ? ?")
-                .split_whitespace()
-                .rev()
-                .take(SPEEDS.len());
-            let before = Vec::from_iter(before).into_iter().rev();
-            let cells = survivors
-                .iter()
-                .zip(before)
-                .map(|(now, before)| format!("{now:>4} ({before})"));
-            writeln!(table, "{row:<40}{}", String::from_iter(cells)).unwrap();
-
-            let is_kvm = row.balloon == BalloonSpeed::KVM;
-            let stated = if is_kvm { 500 } else { 200 };
-            let lost = SPEEDS
-                .into_iter()
-                .zip(survivors)
-                .filter(|(speed, count)| *speed <= stated && *count < ATTEMPTS);
-            wrong.extend(lost.map(|(speed, _)| format!("{policy}, {row}: {speed} MiB a second")));
-            if is_kvm && row.system == System::Linux && !row.plugs {
-                fastest.push(survivors[SPEEDS.len() - 1]);
-            }
-        }
-        if fastest.iter().sum::<u32>() * 3 < fastest.len() as u32 * ATTEMPTS * 2 {
-            wrong.push(format!("{policy}: more than a third of the fastest rises"));
+    let mut trials = Vec::new();
+    for tag in [LARGE, LARGE_BY_THRESHOLD] {
+        for is_locked in [false, true] {
+            trials.extend(kinds(Trial {
+                tag,
+                is_locked,
+                full: 40,
+                ..ORDINARY
+            }));
         }
     }
-    std::io::stderr().write_all(table.as_bytes()).unwrap();
-    assert!(wrong.is_empty(), "programs are lost: {wrong:#?}");
+    check(trials);
 }
 
-/// No lead helps before the first reading, so the free memory of a fuller guest must last for some seconds.
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn fuller_guests_survive_the_stated_rates() {
-    let speeds = SPEEDS.map(|speed| format!("{speed:>8}")).concat();
-    let mut table = format!(
-        "\nSurvivors of {ATTEMPTS} rises from 70 % full\n{:<40}{speeds}\n",
-        "MiB a second"
-    );
-    let mut wrong = Vec::new();
-    for row in rows(LARGE, 70).into_iter().filter(|row| !row.is_locked) {
-        let survivors = SPEEDS.map(|speed| Trial { speed, ..row }.survivors());
-        let cells = survivors.map(|count| format!("{count:>8}")).concat();
-        writeln!(table, "{row:<40}{cells}").unwrap();
-        let stated = if row.balloon == BalloonSpeed::KVM && row.memory >= 4096 {
-            500
-        } else {
-            200
+    check(kinds(ORDINARY));
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn reduced_vms_and_crowds_survive_the_stated_rates() {
+    let reduced = [4096, 16384].map(|memory| Trial {
+        tag: SHRINKING,
+        memory,
+        plugs: false,
+        full: 25,
+        rises_to: 90,
+        ..ORDINARY
+    });
+    let crowds = [40, 70].map(|full| Trial {
+        guests: 30,
+        full,
+        ..ORDINARY
+    });
+    check([reduced, crowds].concat());
+}
+
+#[test]
+fn a_program_that_takes_little_at_once_gets_no_gigabytes() {
+    for (full, mib) in [(70, 100), (85, 100), (70, 400)] {
+        let trial = Trial {
+            full,
+            speed: 2000,
+            ..ORDINARY
         };
-        let lost = SPEEDS
-            .into_iter()
-            .zip(survivors)
-            .filter(|(speed, count)| *speed <= stated && *count < ATTEMPTS);
-        wrong.extend(lost.map(|(speed, _)| format!("{row}: {speed} MiB a second")));
+        let growth = trial.largest_growth(mib);
+        // The margin of 512 MiB, or five seconds of a rise that has taken this much in a second.
+        assert!(growth <= 512 + 5 * mib, "{mib} MiB at {full} %: {growth}");
+        assert!(growth > 0 || full == 70, "the guest lacks its margin");
     }
-    std::io::stderr().write_all(table.as_bytes()).unwrap();
-    assert!(wrong.is_empty(), "programs are lost: {wrong:#?}");
 }

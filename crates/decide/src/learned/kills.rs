@@ -23,9 +23,8 @@ pub(crate) struct Kills {
     unconfirmed: Option<Moment>,
     /// The time of the last kill and the size that the guest should have after it, until the guest has this size.
     growth: Option<(Moment, Size)>,
-    /// The need below which the next reading shows a kill, while a fast rise is about to fill the guest.
     #[serde(skip)]
-    killed_below: Option<Size>,
+    filling: Option<Filling>,
     /// The highest need that the guest has recently held from one reading to the next, with its time.
     #[serde(skip)]
     steady_peak: Option<(Size, Moment)>,
@@ -34,6 +33,15 @@ pub(crate) struct Kills {
     calm: Option<(Moment, Moment)>,
     #[serde(skip)]
     is_idle: bool,
+}
+
+/// A fast rise that is about to fill its guest.
+#[derive(Debug, Clone, Copy, PartialEq)]
+struct Filling {
+    /// The need that it can reach before the next reading.
+    reaches: Size,
+    /// The need below which that reading shows a kill.
+    killed_below: Size,
 }
 
 impl Kills {
@@ -116,7 +124,7 @@ impl Kills {
     /// Forgets the previous usage, so that the next reading does not look like a drop.
     pub(crate) fn forget_usage(&mut self) {
         self.before = None;
-        self.killed_below = None;
+        self.filling = None;
     }
 
     /// Notes that the node has refused growth. The size after a kill is a past peak, and a guest that waits for it gives up no memory.
@@ -146,13 +154,14 @@ impl Kills {
         let need = usage.need();
         // The balloon can have moved since the statistics.
         let held = self.statistics.map_or(allocation, |(_, held)| held);
-        let fills = rise.speed() > TUNING.fast_rise.per_second()
-            && need + rise.within(TUNING.unseen_rise) >= held;
-        let killed_below = std::mem::replace(
-            &mut self.killed_below,
-            fills.then_some(need - held * TUNING.drop_of_kill),
-        );
-        killed_below.is_some_and(|below| need <= below)
+        let next = Filling {
+            reaches: need + rise.within(TUNING.unseen_rise),
+            killed_below: need - held * TUNING.drop_of_kill,
+        };
+        let fills = rise.speed() > TUNING.fast_rise.per_second() && next.reaches >= held;
+        let last = std::mem::replace(&mut self.filling, fills.then_some(next));
+        // If a scale-up has outrun the rise since, the program has simply ended.
+        last.is_some_and(|last| need <= last.killed_below && last.reaches >= allocation)
     }
 
     /// Whether usage dropped as it does after a kill. A spike counts as the usage before. The need `has_rested` until now, or not.

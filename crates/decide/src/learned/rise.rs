@@ -1,8 +1,13 @@
 //! Follows a use of memory from reading to reading, and measures the speed of its rise.
+//!
+//! The speed is what the value has risen in the last second, however close the readings are. Dividing by a shorter time would turn a
+//! program that takes 100 MiB at once into one that takes gibibytes a second. So the lead of a fast rise builds up with what the program
+//! has really taken, and each [visit](vm_autoscale_model::visits) adds to it.
 
 use std::time::Duration;
 
 use crate::tuning::TUNING;
+use vm_autoscale_model::ticks::SHORT_INTERVAL;
 use vm_autoscale_model::{Moment, Size};
 
 /// The need of a guest, or the used memory of the node.
@@ -11,8 +16,10 @@ pub(crate) struct Rise {
     /// The last reading with its time, and the time of the one before it.
     last: Option<(Size, Moment)>,
     read_before: Option<Moment>,
-    /// The speed of the last step in MiB a second, and the part of it that counts as a rise.
-    step_speed: Size,
+    /// The reading that has ended the last interval of a second or more, and the speed in that interval in MiB a second.
+    interval_end: Option<(Size, Moment)>,
+    interval_speed: Size,
+    /// The speed that counts as a rise.
     speed: Size,
     /// The reading from which small steps are added up, and the last time at which they made a rise.
     base: Option<(Size, Moment)>,
@@ -27,13 +34,7 @@ impl Rise {
             return Size::ZERO;
         }
         let step = (value - before).max(Size::ZERO);
-        let step_speed = step / read.since(at).as_secs_f64().max(1.0);
-        self.speed = if step < TUNING.small_step.into() {
-            step_speed.min(self.step_speed)
-        } else {
-            step_speed
-        };
-        self.step_speed = step_speed;
+        self.record_speed(value, read);
         let is_recent = |(base, since): &(Size, Moment)| {
             *base <= before && read.since(*since) <= TUNING.rise_lasts
         };
@@ -48,6 +49,29 @@ impl Rise {
         self.read_before = self.last.map(|(_, at)| at);
         self.last = Some((value, read));
         step
+    }
+
+    fn record_speed(&mut self, value: Size, read: Moment) {
+        // An interval that ends in the future comes from a clock that was set back.
+        self.interval_end.take_if(|(_, at)| *at > read);
+        let (from, since) = *self.interval_end.get_or_insert((value, read));
+        let span = read.since(since);
+        let earlier = self.interval_speed;
+        let mut risen = value - from;
+        if span < SHORT_INTERVAL {
+            // The rest of the last second lies in the previous interval.
+            risen += earlier * (1.0 - span.as_secs_f64());
+        }
+        let speed = risen.max(Size::ZERO) / span.as_secs_f64().max(1.0);
+        self.speed = if risen < TUNING.small_step.into() {
+            speed.min(earlier)
+        } else {
+            speed
+        };
+        if span >= SHORT_INTERVAL {
+            self.interval_end = Some((value, read));
+            self.interval_speed = speed;
+        }
     }
 
     /// Whether the value is rising at `now`, also if it does so slowly or in steps.

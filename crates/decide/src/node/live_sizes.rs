@@ -1,4 +1,4 @@
-//! Where the balloons and the memory limits of containers stand, and which guests are read every second.
+//! Where the balloons and the memory limits of containers stand, and which guests can get more memory.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -60,7 +60,8 @@ impl LiveGuest<'_> {
             return false;
         };
         let max = self.grant.allowed().max.map_or(Size::ZERO, Size::from);
-        let is_below_max = method.grows_to(max.min(method.reach));
+        // The maximum is within the reach of all methods, so DIMMs count too.
+        let is_below_max = method.grows_to(max);
         method.grows_to(configured) || (is_below_max && self.grant.standing().is_automatic)
     }
 }

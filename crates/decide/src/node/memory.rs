@@ -311,6 +311,13 @@ impl NodeMemory {
 
     /// What the evaluation of a guest needs to know.
     pub(crate) fn pressure(&self) -> NodePressure {
+        // A balloon at rest can be a step above the configured size.
+        let has_growth = self.growth.in_use >= TUNING.worthwhile.into();
+        // Growth is granted against memory that other VMs can give only while a guest waits. Until they have given it, pvestatd takes it
+        // from its own VMs, so those wait now.
+        let squeezes_auto_ballooned = has_growth
+            && self.protects_auto_ballooned
+            && self.available < self.for_auto_ballooned() - self.slack();
         NodePressure {
             is_buffer_gone: self.is_buffer_gone(),
             is_below_reserve: self.available < Size::ZERO,
@@ -318,11 +325,10 @@ impl NodeMemory {
             claims_used_memory: self.requested == Size::ZERO
                 && self.cause != ReclaimCause::Swapping,
             is_running_out: self.available < self.expected_rise,
-            has_waiting_need: self.has_waiting_need,
+            has_waiting_need: self.has_waiting_need || squeezes_auto_ballooned,
             sizes_fit: self.sizes_fit(),
             displaces_auto_ballooned: self.displaces_auto_ballooned,
-            // A balloon at rest can be a step above the configured size.
-            has_growth: self.growth.in_use >= TUNING.worthwhile.into(),
+            has_growth,
             pvestatd_share: self.pvestatd_share,
         }
     }

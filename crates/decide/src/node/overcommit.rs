@@ -12,9 +12,9 @@ pub const ENOUGH_SWAP: f64 = 0.25;
 /// The largest safe ratio of the configured sizes to the node's memory for VMs. docs/dev/measurements.md has the measurements.
 pub fn safe_overcommit(protection: Protection) -> f64 {
     match protection {
-        // Swap space saves the node, but not a fast program in a reduced VM.
-        Protection::Reserve | Protection::Swap => 1.05,
-        Protection::SwapAndDeflateOnOom => 1.2,
+        Protection::Reserve => 1.1,
+        Protection::Swap => 1.2,
+        Protection::SwapAndDeflateOnOom => 1.3,
     }
 }
 

@@ -184,7 +184,9 @@ impl Guest<'_> {
         let current = self.position(self.method.allocation);
         let is_agents =
             !vm.running_changes.is_empty() || self.state.balloon.set_by() == SetBy::Agent;
-        let size = if is_agents && !is_node_running_out {
+        // The node has not granted the size with which a VM boots, so only a scale-up can keep more than the configured size.
+        let inflates_after_boot = self.state.balloon.distance_to_target(vm, now) < Size::ZERO;
+        let size = if is_agents && !is_node_running_out && !inflates_after_boot {
             current
         } else {
             current.min(self.position(self.configured))

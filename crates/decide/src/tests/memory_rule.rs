@@ -178,12 +178,12 @@ fn the_safe_limit_follows_swap_deflate_on_oom_and_the_managed_vms() {
     };
     assert_eq!(
         figure(&mut node),
-        "Overcommitted 1.72 times; safe up to 1.05 times"
+        "Overcommitted 1.72 times; safe up to 1.10 times"
     );
     node.harness.snapshot.host.demand.swap = Mib::gib(16);
-    assert!(figure(&mut node).ends_with("up to 1.05 times"));
-    (101..=104).for_each(|vm| node.harness.vm(vm).memory.balloon.deflates_on_oom = true);
     assert!(figure(&mut node).ends_with("up to 1.20 times"));
+    (101..=104).for_each(|vm| node.harness.vm(vm).memory.balloon.deflates_on_oom = true);
+    assert!(figure(&mut node).ends_with("up to 1.30 times"));
     node.harness.profile().mode = Mode::Recommend;
     assert!(figure(&mut node).ends_with("up to 1.00 times"));
 }

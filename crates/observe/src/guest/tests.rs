@@ -5,6 +5,7 @@ const NOW: Moment = Moment::from_millis(1_800_000_000_000);
 fn stats(seconds: u64) -> GuestStats {
     GuestStats {
         last_update: Some(NOW + Duration::from_secs(seconds)),
+        fetched: None,
         total: Some(Mib(4000)),
         free: Some(Mib(300)),
         available: Some(Mib(1000)),
@@ -43,6 +44,26 @@ fn page_cache_is_not_need_and_a_calm_guest_has_no_shortage() {
         (calm.need, calm.pressure, calm.out_of_memory),
         (Mib(3096), false, false)
     );
+}
+
+#[test]
+fn fetches_within_one_second_have_their_own_times_and_report_a_kill_once() {
+    let mut tracker = StatsTracker::default();
+    let given = (Mib(4096), None);
+    need(given, &stats(0), NOW, &mut tracker);
+    let seen = [1100, 1100, 1200].map(|millis| {
+        let at = NOW + Duration::from_millis(millis);
+        let stats = GuestStats {
+            fetched: Some(at),
+            oom_kills: Some(1),
+            alloc_stalls: Some(1),
+            ..stats(1)
+        };
+        let reading = need(given, &stats, at, &mut tracker);
+        assert_eq!(reading.age(at), Some(Duration::ZERO));
+        reading.value().unwrap().out_of_memory
+    });
+    assert_eq!(seen, [true, true, false]);
 }
 
 /// The statistics at second `at` of a guest with 500 MiB in use, and with 100 MiB that its kernel does not count.

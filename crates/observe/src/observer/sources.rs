@@ -8,15 +8,17 @@ use super::{Observer, needed};
 use crate::clock::TimePoint;
 use crate::container::{ContainerReading, HostSize, WatchedContainer};
 use crate::files::{Files, GuestEntry};
-use crate::monitors::Question;
+use crate::monitors::Ended;
 use crate::other_guests::{self, OtherGuest, OtherReading};
-use crate::reader::{Depth, Numbers, Reader};
+use crate::reader::{Depth, Numbers, Reader, ReaderResult};
+use crate::vm::PollingState;
 use crate::workers::Results;
 use vm_autoscale_model::{
     Boundary, HostView, MemoryDemand, OtherNode, Power, Reading, Selector, Settings, Source,
     Unselected, VmId, VmView,
 };
 use vm_autoscale_pve::VmConfig;
+use vm_autoscale_pve::qmp::{Answers, Polling};
 
 /// The time limit for /etc/pve in a tick. It usually answers in milliseconds.
 const FILES_LIMIT: Duration = Duration::from_millis(50);
@@ -81,26 +83,19 @@ impl Observer {
     ) -> BTreeMap<VmId, Numbers> {
         let mut items = Vec::with_capacity(vms.len());
         for vm in vms {
-            let all = depth == Depth::Usual && self.undelivered.is_changed(vm);
+            // The node must confirm the need of a rising guest with a new reading of its memory.
+            let all = depth == Depth::Usual
+                && (self.undelivered.is_changed(vm) || self.visits.has_risen(vm));
             items.push((vm, if all { Depth::All } else { depth }));
         }
         let (layout, clock) = (Arc::clone(&self.layout), self.clock);
         let began = clock.elapsed();
         let read = move |vm, reader: &mut Reader, depth| {
-            (
-                began,
-                depth,
-                reader.read_numbers(&layout, vm, clock.elapsed(), depth),
-            )
+            let numbers = reader.read_numbers(&layout, vm, clock.elapsed(), depth);
+            ReaderResult::Numbers(began, depth, Box::new(numbers))
         };
-        let Results { prompt, late } = self.readers.run(items, read).await;
-        let mut samples = BTreeMap::new();
-        for (vm, (began, depth, numbers)) in late.into_iter().chain(prompt) {
-            match depth {
-                Depth::CpuTime => samples.extend([(vm, numbers)]),
-                Depth::Usual | Depth::All => self.undelivered.add_numbers(vm, began, numbers),
-            }
-        }
+        let results = self.readers.run(items, read).await;
+        let samples = self.add_reader_results(results);
         let numbers = match depth {
             Depth::CpuTime => samples,
             Depth::Usual | Depth::All => self.undelivered.take_numbers(),
@@ -116,6 +111,27 @@ impl Observer {
             self.failures.push((Boundary::Processes, why));
         }
         numbers
+    }
+
+    /// Stores the numbers for a decision and the vCPU times among `results`. Returns the samples of the CPU time.
+    pub(super) fn add_reader_results(
+        &mut self,
+        results: Results<VmId, ReaderResult>,
+    ) -> BTreeMap<VmId, Numbers> {
+        let now = self.clock.elapsed();
+        let mut samples = BTreeMap::new();
+        for (vm, result) in results.late.into_iter().chain(results.prompt) {
+            match result {
+                ReaderResult::Numbers(_, Depth::CpuTime, numbers) => {
+                    samples.insert(vm, *numbers);
+                }
+                ReaderResult::Numbers(began, _, numbers) => {
+                    self.undelivered.add_numbers(vm, began, *numbers);
+                }
+                ReaderResult::VcpuTime(time) => self.visits.record_vcpu_time(vm, time, now),
+            }
+        }
+        samples
     }
 
     /// The resources of all running guests of this node that `decide` does not see. `own` are the managed ones.
@@ -155,25 +171,62 @@ impl Observer {
         let is_late = |vm: &VmId| !numbers.contains_key(vm) && self.watched.contains_key(vm);
         self.monitors
             .retain_vms(|vm| process(&vm).is_some() || is_late(&vm));
-        let (mut questions, now) = (Vec::new(), self.clock.now().own);
+
+        // A visit that began before a change is outdated, and the monitor can take the next query only after it.
+        let lacks_answers = |observer: &Self, vm: &VmId| {
+            observer
+                .watched
+                .get(vm)
+                .is_some_and(|it| it.lacks_answers())
+        };
+        let outdated = self.monitors.running().filter(|vm| lacks_answers(self, vm));
+        self.monitors.wait_for(outdated.collect()).await;
+        self.take_answers();
+
+        let mut questions = Vec::new();
         for vm in numbers.keys() {
             let Some(process) = process(vm) else { continue };
             let watched = self.watched.entry(*vm).or_default();
-            questions.push(watched.question(*vm, process.pid, process.threads.is_empty(), now));
+            questions.push(watched.question(*vm, process.pid, process.threads.is_empty()));
         }
-        self.ask_monitors(questions).await;
+        let mut awaited = self.monitors.start_due(&self.layout, questions);
+        // A rising guest cannot wait for a busy monitor of another VM, whose last answers are still valid.
+        if self.visits.has_rise() {
+            awaited.retain(|vm| lacks_answers(self, vm));
+        }
+        self.monitors.wait_for(awaited).await;
+        self.take_answers();
     }
 
-    pub(super) async fn ask_monitors(&mut self, questions: Vec<Question>) {
-        for (vm, answers) in self.monitors.query_due(&self.layout, questions).await {
+    /// Stores the answers of the queries that have ended.
+    pub(super) fn take_answers(&mut self) {
+        for ended in self.monitors.take_ended() {
+            let Ended {
+                vm,
+                polling,
+                answers,
+                is_outdated,
+                ..
+            } = ended;
             let point = self.clock.now();
-            let failure = answers
-                .as_ref()
-                .map_or_else(Some, |answers| answers.failure());
-            self.failures
-                .extend(failure.map(|why| (Boundary::Monitors, format!("VM {vm}: {why}"))));
+            let is_whole = answers.as_ref().is_ok_and(|it| !it.is_memory_cut_off());
+            let mut need = None;
             if let Some(watched) = self.watched.get_mut(&vm) {
-                watched.answered(point, answers);
+                if is_whole && polling != Polling::Leave {
+                    watched.polling = PollingState::On;
+                }
+                if !is_outdated {
+                    let failure = answers.as_ref().map_or_else(Some, Answers::failure);
+                    self.failures
+                        .extend(failure.map(|why| (Boundary::Monitors, format!("VM {vm}: {why}"))));
+                    watched.answered(point, answers);
+                    if is_whole && polling == Polling::Fetch {
+                        need = watched.memory_need(point);
+                    }
+                }
+            }
+            if polling == Polling::Fetch {
+                self.visits.end(vm, need.as_ref(), point.at);
             }
         }
     }

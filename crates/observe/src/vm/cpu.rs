@@ -44,6 +44,11 @@ impl VmTracker {
             Ok(limit) => Reading::known(*limit, point.own_time(process.slow.at), Source::Cgroup),
             Err(why) => Reading::unknown(why),
         };
+        if let Some(usage) = self.last_usage.repeated(time.at) {
+            cpu.usage = usage;
+            return;
+        }
+        self.sample(time);
         let last = self.threads.as_ref().map_or(time.at, |(then, _)| *then);
         let since = time.at.saturating_sub(last);
         let share = self.thread_shares(time.at, threads);
@@ -74,6 +79,7 @@ impl VmTracker {
                 self.reported_cpu(since, why.unwrap_or_else(once))
             }
         };
+        self.last_usage.record(time.at, &cpu.usage);
     }
 
     /// The activity of the vCPU threads since the last reading.

@@ -107,18 +107,19 @@ fn a_guest_that_could_not_be_read_is_not_said_to_be_stopped() {
     assert_eq!(view.cpu.usage, Reading::unknown(why));
 }
 
-/// The seconds of ten at which a VM that can grow is asked for its sizes. `change` adapts the VM and its answers.
+/// The seconds of ten at which the visit to a VM asks for its sizes. `change` adapts the VM and its answers.
 fn seconds_with_sizes(change: fn(&mut VmTracker, &mut Answers)) -> Vec<u64> {
     let start = OwnClock::start().now();
     let mut watched = VmTracker {
         pid: Some(1),
-        can_grow: true,
         ..VmTracker::default()
     };
     let asks_for_sizes = |second: &u64| {
         let (mut point, passed) = (start, Duration::from_secs(*second));
         (point.now, point.own) = (start.now + passed, start.own + passed);
-        let question = watched.question(VmId::try_from(101).unwrap(), 1, false, point.own);
+        let question = watched
+            .visit(VmId::try_from(101).unwrap(), point.own)
+            .unwrap();
         let repeats_sizes = question.questions.at_rest.is_some();
         let mut answers = Answers {
             status: Ok(Status {
@@ -151,8 +152,8 @@ fn seconds_with_sizes(change: fn(&mut VmTracker, &mut Answers)) -> Vec<u64> {
 }
 
 #[test]
-fn the_sizes_are_read_every_second_only_if_the_statistics_cannot_vouch_for_them() {
-    assert_eq!(seconds_with_sizes(|_, _| {}), [0, 5]);
+fn the_sizes_are_read_at_every_visit_only_if_the_statistics_cannot_vouch_for_them() {
+    assert_eq!(seconds_with_sizes(|_, _| {}), [0, 3, 6, 9]);
     let changes: [fn(&mut VmTracker, &mut Answers); 5] = [
         |watched, _| watched.tracker = StatsTracker::new(GuestSystem::Windows),
         |watched, _| watched.tracker = StatsTracker::new(GuestSystem::DeflatingLinux),

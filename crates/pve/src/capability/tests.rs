@@ -28,6 +28,7 @@ fn answers(base: u64, dimms: u64, silence: Option<u64>) -> Answers {
         cut_off: None,
         repeats_sizes: false,
         guest_stats: Ok(Some(GuestStats {
+            fetched: None,
             last_update,
             total: Some(Mib(base + dimms)),
             free: None,

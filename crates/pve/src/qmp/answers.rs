@@ -6,8 +6,9 @@ use serde_json::value::RawValue;
 
 use super::connection::Connection;
 use super::session::Refusal;
+use super::statistics::{self, GuestStats, Polling};
 use crate::pvesh::word;
-use vm_autoscale_model::{Mib, Moment, VirtioMem, sanitize};
+use vm_autoscale_model::{Mib, VirtioMem, sanitize};
 
 /// One answer, or the reason why there is none.
 pub type QueryResult<T> = Result<T, String>;
@@ -25,8 +26,8 @@ pub struct Questions {
     /// balloon, which includes the DIMMs (pve-qemu: virtio-balloon-improve-query-balloon.patch), differs from this total.
     /// `max_mem` ignores virtio-mem, so that device is always queried.
     pub memory: Option<MemorySize>,
-    /// A new interval in seconds at which QEMU asks the guest for its statistics.
-    pub statistics_every: Option<u8>,
+    /// What the visit does to QEMU's polling of the statistics.
+    pub polling: Polling,
     /// The sizes of a guest at rest. While its statistics have the same total, the visit ends after them, and repeats these sizes.
     pub at_rest: Option<AtRest>,
 }
@@ -48,12 +49,12 @@ impl Questions {
         vcpus: true,
         disk_reads: false,
         memory: None,
-        statistics_every: None,
+        polling: Polling::Leave,
         at_rest: None,
     };
 
     fn are_only_about_memory(self) -> bool {
-        !self.vcpus && !self.disk_reads && self.statistics_every.is_none()
+        !self.vcpus && !self.disk_reads
     }
 }
 
@@ -216,48 +217,6 @@ pub struct Balloon {
     pub max_mem: Option<Mib>,
 }
 
-/// The statistics that the guest reports through the balloon device (`guest-stats`).
-///
-/// A value that the guest does not report is `None`. Counters start with the guest.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct GuestStats {
-    /// The time of the guest's last report; `None` if the guest has never reported, because no balloon driver responds.
-    pub last_update: Option<Moment>,
-    /// The total memory that the guest's kernel manages.
-    pub total: Option<Mib>,
-    /// The unused memory.
-    pub free: Option<Mib>,
-    /// The memory that programs can allocate without swapping.
-    pub available: Option<Mib>,
-    /// The page cache.
-    pub disk_caches: Option<Mib>,
-    /// The bytes that were swapped in since the guest started.
-    pub swap_in: Option<u64>,
-    /// The bytes that were swapped out since the guest started.
-    pub swap_out: Option<u64>,
-    /// The number of page faults that required a read from disk.
-    pub major_faults: Option<u64>,
-    /// The number of programs that the kernel killed because of missing memory.
-    pub oom_kills: Option<u64>,
-    /// The number of times that a program waited for the kernel to free memory.
-    pub alloc_stalls: Option<u64>,
-    /// The bytes that programs had to reclaim themselves (kernel: drivers/virtio/virtio_balloon.c).
-    pub direct_reclaims: Option<u64>,
-}
-
-impl GuestStats {
-    /// Whether these are the statistics of Linux. Windows sends the same fields, but its available memory is always the free
-    /// memory plus half of the cache (virtio-win: Balloon/app/memstat.cpp).
-    pub fn are_from_linux(&self) -> bool {
-        let (Some(available), Some(free), Some(cache)) =
-            (self.available, self.free, self.disk_caches)
-        else {
-            return false;
-        };
-        available.0.abs_diff(free.0 + cache.0 / 2) > 1
-    }
-}
-
 /// The memory that QEMU gives the guest (`query-memory-size-summary`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -346,28 +305,23 @@ pub(super) async fn query_memory_size(connection: &mut Connection<'_>) -> QueryR
 
 /// Sends the queries one after the other.
 pub(super) async fn collect(mut connection: Connection<'_>, questions: Questions) -> Answers {
-    let balloon_stats = r#"{"path":"/machine/peripheral/balloon0","property":"guest-stats"}"#;
     // The most important queries are the first, in case that the time is too short for all.
-    let parse_stats =
-        |answer| unless_no_device(answer).map(|raw: Option<RawStats>| raw.map(GuestStats::from));
-    let (status, guest_stats) = match questions
+    let at_rest = questions
         .at_rest
-        .filter(|_| questions.are_only_about_memory())
-    {
-        Some(rest) => {
-            let guest_stats = parse_stats(connection.query("qom-get", Some(balloon_stats)).await);
-            if matches!(&guest_stats, Ok(Some(stats)) if stats.total == Some(rest.total)) {
-                return rest.with(guest_stats);
-            }
-            (
-                connection.next_query("query-status", None).await,
-                guest_stats,
-            )
+        .filter(|_| questions.are_only_about_memory());
+    let (status, guest_stats) = if at_rest.is_some() || questions.polling == Polling::Fetch {
+        let guest_stats = statistics::query(&mut connection, questions.polling).await;
+        if let Some(rest) = at_rest
+            && matches!(&guest_stats, Ok(Some(stats)) if stats.total == Some(rest.total))
+        {
+            return rest.with(guest_stats);
         }
-        None => (
-            connection.query("query-status", None).await,
-            parse_stats(connection.next_query("qom-get", Some(balloon_stats)).await),
-        ),
+        let status = connection.next_query("query-status", None).await;
+        (status, guest_stats)
+    } else {
+        let status = connection.query("query-status", None).await;
+        let guest_stats = statistics::query(&mut connection, questions.polling).await;
+        (status, guest_stats)
     };
     let balloon: QueryResult<Option<Balloon>> =
         unless_no_device(connection.next_query("query-balloon", None).await);
@@ -390,13 +344,6 @@ pub(super) async fn collect(mut connection: Connection<'_>, questions: Questions
         )),
         false => None,
     };
-    if let Some(seconds) = questions.statistics_every {
-        let interval = format!(
-            r#"{{"path":"/machine/peripheral/balloon0","property":"guest-stats-polling-interval","value":{seconds}}}"#
-        );
-        // After a failure, the guest is read at the earlier interval.
-        let _ = connection.next_query("qom-set", Some(&interval)).await;
-    }
     Answers {
         disk_reads: disks.map(|disks| {
             disks
@@ -454,69 +401,6 @@ struct DiskCounters {
 fn disk_reads(disks: &[Disk]) -> u64 {
     let bytes = disks.iter().map(|disk| disk.stats.rd_bytes);
     bytes.fold(0, u64::saturating_add)
-}
-
-/// The format of `guest-stats`.
-#[derive(Deserialize)]
-struct RawStats {
-    #[serde(rename = "last-update")]
-    last_update: i64,
-    #[serde(default)]
-    stats: RawValues,
-}
-
-#[derive(Deserialize, Default)]
-#[serde(rename_all = "kebab-case", default)]
-struct RawValues {
-    stat_total_memory: Statistic,
-    stat_free_memory: Statistic,
-    stat_available_memory: Statistic,
-    stat_disk_caches: Statistic,
-    stat_swap_in: Statistic,
-    stat_swap_out: Statistic,
-    stat_major_faults: Statistic,
-    stat_oom_kills: Statistic,
-    stat_alloc_stalls: Statistic,
-    stat_direct_reclaims: Statistic,
-}
-
-/// A value that the guest may not report. QEMU then returns the largest number (recorded in
-/// qmp-balloon-and-guest-stats.json).
-#[derive(Default)]
-struct Statistic(Option<u64>);
-
-impl<'de> Deserialize<'de> for Statistic {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let value = u64::deserialize(from)?;
-        Ok(Self((value != u64::MAX).then_some(value)))
-    }
-}
-
-impl Statistic {
-    fn mib(&self) -> Option<Mib> {
-        self.0.map(Mib::from_bytes)
-    }
-}
-
-impl From<RawStats> for GuestStats {
-    fn from(raw: RawStats) -> Self {
-        let has_reported = raw.last_update > 0;
-        let stats = raw.stats;
-        Self {
-            last_update: has_reported
-                .then(|| Moment::from_millis(raw.last_update.saturating_mul(1000))),
-            total: stats.stat_total_memory.mib(),
-            free: stats.stat_free_memory.mib(),
-            available: stats.stat_available_memory.mib(),
-            disk_caches: stats.stat_disk_caches.mib(),
-            swap_in: stats.stat_swap_in.0,
-            swap_out: stats.stat_swap_out.0,
-            major_faults: stats.stat_major_faults.0,
-            oom_kills: stats.stat_oom_kills.0,
-            alloc_stalls: stats.stat_alloc_stalls.0,
-            direct_reclaims: stats.stat_direct_reclaims.0,
-        }
-    }
 }
 
 fn mib<'de, D: Deserializer<'de>>(from: D) -> Result<Mib, D::Error> {

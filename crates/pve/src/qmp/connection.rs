@@ -104,11 +104,20 @@ impl<'a> Connection<'a> {
         command: &'static str,
         arguments: Option<&str>,
     ) -> Result<Box<RawValue>, Refusal> {
+        self.queries(command, &[arguments]).await
+    }
+
+    /// As [`Self::query`], for [`Session::commands`].
+    pub(super) async fn queries(
+        &mut self,
+        command: &'static str,
+        arguments: &[Option<&str>],
+    ) -> Result<Box<RawValue>, Refusal> {
         let session = self
             .session
             .as_mut()
             .map_err(|why| Refusal::Broken(why.clone()))?;
-        let answer = timeout_at(self.deadline, session.command(command, arguments)).await;
+        let answer = timeout_at(self.deadline, session.commands(command, arguments)).await;
         let answer = answer.unwrap_or_else(|_| Err(Refusal::Broken(LATE.to_owned())));
         if let Err(Refusal::Broken(why)) = &answer {
             self.session = Err(why.clone());

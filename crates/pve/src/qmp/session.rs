@@ -1,5 +1,5 @@
-//! One connection to a QMP monitor: lines of JSON with a size limit, one command at a time, as in the client of Proxmox
-//! VE.
+//! One connection to a QMP monitor: lines of JSON with a size limit, usually one command at a time, as in the client
+//! of Proxmox VE.
 //!
 //! QEMU sends the answer for a closed connection to its next client, and the client of Proxmox VE fails on it (QMPClient.pm:
 //! mux_input). So a connection stays open until its last command is answered. Other clients lose nothing by that, because
@@ -122,15 +122,30 @@ impl Session {
         name: &'static str,
         arguments: Option<&str>,
     ) -> Result<Box<RawValue>, Refusal> {
+        self.commands(name, &[arguments]).await
+    }
+
+    /// Sends the command once with each of the `arguments`, in one write, and waits for the last answer. QEMU runs them all, even if
+    /// the caller stops waiting.
+    pub(super) async fn commands(
+        &mut self,
+        name: &'static str,
+        arguments: &[Option<&str>],
+    ) -> Result<Box<RawValue>, Refusal> {
         // QEMU repeats the id in its answer, which shows that the answer belongs to this command. The id is short,
         // because QEMU reads a request byte by byte (monitor/monitor.c: monitor_can_read).
-        self.next_id += 1;
-        let id = self.next_id.to_string();
-        let mut request = format!(r#"{{"execute":"{name}","id":{id}"#);
-        if let Some(arguments) = arguments {
-            request.extend([r#","arguments":"#, arguments]);
+        let mut ids = Vec::new();
+        let mut request = String::new();
+        for arguments in arguments {
+            self.next_id += 1;
+            let id = ids.push_mut(self.next_id.to_string());
+            request.extend([r#"{"execute":""#, name, r#"","id":"#, id]);
+            if let Some(arguments) = arguments {
+                request.extend([r#","arguments":"#, arguments]);
+            }
+            request.push_str("}\n");
         }
-        request.push_str("}\n");
+        let id = ids.pop().unwrap_or_default();
         let stream = self.stream().map_err(Refusal::Broken)?;
         let sent = stream.get_mut().write_all(request.as_bytes()).await;
         sent.map_err(|error| Refusal::Broken(error.to_string()))?;
@@ -140,7 +155,8 @@ impl Session {
             let line = self.line().await;
             self.is_answer_due = line.as_ref().is_ok_and(|line| !line.settles(&id));
             let line = line.map_err(Refusal::Broken)?;
-            if line.event.is_some() {
+            let answers_earlier = |id: &String| line.id.as_ref().is_some_and(|it| it.get() == id);
+            if line.event.is_some() || ids.iter().any(answers_earlier) {
                 continue;
             }
             if line.id.is_none_or(|answered| answered.get() != id) {

@@ -478,3 +478,80 @@ async fn a_guest_at_rest_is_asked_for_its_sizes_only_if_its_total_changes() {
         );
     }
 }
+
+/// The answers to a fetch from a guest at rest, whose statistics have changed at each of the `reads` for which that is true.
+async fn fetch(reads: &[bool]) -> (Answers, Vec<String>) {
+    let first = monitor(&greeting(), recorded_101());
+    let whole = query_monitor(&first.socket, LONG).await.unwrap();
+    let questions = Questions {
+        polling: Polling::Fetch,
+        at_rest: whole.at_rest(),
+        ..Questions::default()
+    };
+    let old = recorded_101().swap_remove(2);
+    let mut new: Value = serde_json::from_str(&old).unwrap();
+    new["return"]["stats"]["stat-available-memory"] = json!(1 << 20);
+    let done = answer(&json!({"return": {}}));
+    let mut script = vec![done.clone(), old.clone(), done.clone(), done];
+    for is_new in reads {
+        script.push(if *is_new { answer(&new) } else { old.clone() });
+    }
+    let monitor = monitor(&greeting(), script);
+    let answers = query_monitor_for(questions, &monitor.socket, LONG).await;
+    (answers.unwrap(), monitor.asked.await.unwrap())
+}
+
+#[tokio::test]
+async fn a_fetch_reads_until_the_statistics_change() {
+    let (answers, asked) = fetch(&[true]).await;
+    assert_eq!(asked[1..], ["qom-get", "qom-set", "qom-set", "qom-get"]);
+    let stats = answers.guest_stats.unwrap().unwrap();
+    assert_eq!(stats.available, Some(Mib(1)));
+    assert!(stats.fetched.is_some());
+
+    let (answers, asked) = fetch(&[false; 5]).await;
+    assert!((5..=9).contains(&asked.len()), "{asked:?}");
+    assert_eq!(answers.guest_stats.unwrap().unwrap().fetched, None);
+}
+
+#[tokio::test]
+async fn a_fetch_that_times_out_still_switches_the_polling_on() {
+    let folder = tempfile::tempdir().unwrap();
+    let socket = folder.path().join("101.qmp");
+    let listener = UnixListener::bind(&socket).unwrap();
+    let (timed_out, goes_on) = tokio::sync::oneshot::channel();
+    let qemu = tokio::spawn(async move {
+        let (stream, _) = listener.accept().await.unwrap();
+        let (reading, mut writing) = stream.into_split();
+        writing.write_all(greeting().as_bytes()).await.unwrap();
+        let mut lines = BufReader::new(reading).lines();
+        let mut goes_on = Some(goes_on);
+        let mut intervals = Vec::new();
+        while let Some(line) = lines.next_line().await.unwrap() {
+            let command: Value = serde_json::from_str(&line).unwrap();
+            if command["execute"] == "qom-set" {
+                if let Some(goes_on) = goes_on.take() {
+                    tokio::time::pause();
+                    goes_on.await.unwrap();
+                }
+                intervals.push(command["arguments"]["value"].clone());
+            }
+            // QEMU drops the rest of its input if an answer finds the connection closed.
+            let reply = json!({"return": {}, "id": command["id"]});
+            writing
+                .write_all(format!("{reply}\n").as_bytes())
+                .await
+                .unwrap();
+        }
+        intervals
+    });
+    let questions = Questions {
+        polling: Polling::Fetch,
+        ..Questions::default()
+    };
+    let answers = query_monitor_for(questions, &socket, LONG).await.unwrap();
+    assert!(answers.is_memory_cut_off());
+    tokio::time::resume();
+    timed_out.send(()).unwrap();
+    assert_eq!(qemu.await.unwrap(), [0, 2]);
+}

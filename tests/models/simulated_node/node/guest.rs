@@ -61,7 +61,8 @@ pub(crate) struct Guest {
     is_spared: bool,
     /// The counters of the kernel since its boot.
     counters: Counters,
-    polled_at: Option<f64>,
+    /// Whether the programs have allocated memory in the last step.
+    allocates: bool,
     /// The statistics that the balloon service of Windows has collected for the next poll.
     collected: Option<GuestStatistics>,
 }
@@ -137,8 +138,10 @@ impl Guest {
             };
         }
         let reactions = self.react(machine, now);
+        let has_run_out =
+            self.allocates && self.memory(machine).available <= 0.0 && self.free_swap() < 1.0;
         if let Some(device) = &mut machine.virtio_mem {
-            device.advance(&self.spec, dt);
+            device.advance(&self.spec, dt, has_run_out);
         }
         let presses = self.move_balloon(machine, dt);
         self.use_memory(machine, demand, (now, dt, age));
@@ -242,6 +245,7 @@ impl Guest {
             self.counters.disk_reads_mib += read;
             self.counters.disk_reads += read * demand.reads_per_mib;
         }
+        self.allocates = self.anonymous > before;
         self.count(evicted, (self.anonymous - before).max(0.0), left, dt);
         self.peak = self.peak.max(self.memory(machine).resident);
     }
@@ -377,13 +381,10 @@ impl Guest {
         };
         let is_awake = machine.running && self.is_awake();
         let talks = is_awake && self.spec.balloon_driver && self.spec.fresh_statistics;
-        let due = self
-            .polled_at
-            .is_none_or(|at| now - at >= balloon.polling_s as f64);
-        if balloon.polling_s == 0 || !talks || !due {
+        if balloon.polling_s == 0 || !talks || now < balloon.reports_at {
             return;
         }
-        self.polled_at = Some(now);
+        balloon.reports_at = now + balloon.polling_s as f64;
         let sent = match (self.is_windows, self.spec.balloon_service) {
             (false, _) => present,
             // The service collects statistics when the last ones are taken (Balloon/app/device.cpp: WriteLoop).

@@ -69,6 +69,9 @@ pub(crate) struct Balloon {
     pub(crate) deflates_on_oom: bool,
     /// The interval of statistics in seconds; 0 means off. Proxmox VE sets 2 at every start.
     pub(crate) polling_s: u64,
+    /// The time at which the guest sends its next statistics, in seconds of the node.
+    pub(crate) reports_at: f64,
+    pub(crate) delays: super::reaction::Delays,
     /// The last statistics of the guest.
     pub(crate) statistics: Option<GuestStatistics>,
 }
@@ -126,6 +129,16 @@ impl GuestStatistics {
 }
 
 impl Balloon {
+    /// Sets the interval of the statistics. QEMU polls at once only if polling was off (virtio-balloon.c: balloon_stats_set_poll_interval).
+    pub(crate) fn set_polling(&mut self, seconds: u64, now: f64) {
+        let before = std::mem::replace(&mut self.polling_s, seconds);
+        if before == 0 {
+            self.reports_at = now + self.delays.next_s();
+        } else if before != seconds {
+            self.reports_at = now + seconds as f64;
+        }
+    }
+
     /// The last statistics, if they have values.
     pub(crate) fn reported(&self) -> Option<GuestStatistics> {
         self.statistics.filter(|stats| stats.total != UNKNOWN)

@@ -26,6 +26,7 @@ pub(crate) mod power;
 pub mod priority;
 mod pvedaemon;
 mod qmp;
+mod reaction;
 mod real;
 mod report;
 pub mod scenario;
@@ -36,6 +37,7 @@ mod virtio_mem;
 mod vm;
 
 use std::cell::RefCell;
+use std::io::Write;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
@@ -58,6 +60,14 @@ impl Shared {
         let mut node = self.0.borrow_mut();
         let now = node.now();
         node.vm_mut(id).map(|vm| does(vm, now))
+    }
+
+    /// Appends a `request` to the monitor of the VM `id` to the file `qmp.log` in the node's state, if a test has created that.
+    fn log_request(&self, id: u32, request: &serde_json::Value) {
+        let path = self.0.borrow().layout.state("qmp.log");
+        if let Ok(mut log) = std::fs::File::options().append(true).open(path) {
+            log.write_all(format!("{id} {request}\n").as_bytes()).ok();
+        }
     }
 }
 

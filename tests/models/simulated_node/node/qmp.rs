@@ -81,6 +81,9 @@ async fn converse(
         let Some(request) = request else {
             return Ok(());
         };
+        if let Ok(request) = &request {
+            node.log_request(id, request);
+        }
         until_it_answers(node, id).await;
         let reply = match (node.with_vm(id, |vm, _| vm.monitor), request) {
             (Some(MonitorState::Garbage), _) => return write.write_all(b"\xff}not JSON\n").await,

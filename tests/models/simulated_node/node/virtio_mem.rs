@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, ensure};
 
 use super::machine::{Config, MIB};
+use super::reaction::Delays;
 use super::scenario::GuestSpec;
 use super::start::extra_arguments;
 
@@ -44,8 +45,9 @@ pub(crate) struct VirtioMem {
     usable: u64,
     /// Whether a migration or a save is running.
     pub(crate) is_busy: bool,
-    /// The seconds until the driver tries again.
+    /// The seconds until the driver begins, or tries again.
     rests_s: f64,
+    delays: Delays,
     has_remainder: bool,
 }
 
@@ -132,7 +134,10 @@ impl VirtioMem {
 
     /// Sets the request, which wakes the driver even if the value is the same.
     pub(crate) fn request(&mut self, size: u64) {
-        (self.requested, self.rests_s) = (size, 0.0);
+        if self.requested == self.plugged || self.rests_s > 0.0 {
+            self.rests_s = self.delays.next_s();
+        }
+        self.requested = size;
         self.usable = self.usable.max(size + BEYOND_REQUEST).min(self.size);
     }
 
@@ -144,14 +149,16 @@ impl VirtioMem {
         self.request(self.requested);
     }
 
-    /// Lets the driver work for `dt` seconds. It unplugs memory that programs use, too.
-    pub(crate) fn advance(&mut self, spec: &GuestSpec, dt: f64) {
+    /// Lets the driver work for `dt` seconds. It unplugs memory that programs use, too. In a guest that `has_run_out`, it finds no memory
+    /// for the page structures of new blocks ("adding memory failed: -12").
+    pub(crate) fn advance(&mut self, spec: &GuestSpec, dt: f64, has_run_out: bool) {
         self.rests_s -= dt;
+        let dt = dt.min(-self.rests_s);
         if !spec.virtio_mem_driver || self.requested == self.plugged || self.rests_s > 0.0 {
             return;
         }
         let step = |speed: f64| ((speed * dt * MIB as f64) as u64).next_multiple_of(BLOCK);
-        if self.is_busy {
+        if self.is_busy || (has_run_out && self.requested > self.plugged) {
             self.rests_s = RETRIES_AFTER_S;
         } else if self.requested > self.plugged {
             let reachable = self
@@ -185,6 +192,26 @@ impl VirtioMem {
 mod tests {
     use super::*;
 
+    #[test]
+    fn a_plug_takes_time_and_fails_in_a_guest_that_has_run_out() {
+        let args = "-m maxmem=512G -object memory-backend-ram,id=mem,size=8G -device virtio-mem-pci,id=vmas,memdev=mem";
+        let config = Config::from_iter([("args".into(), args.into())]);
+        let mut device = VirtioMem::start(&config, 4 * GIB).unwrap().unwrap();
+        let spec = GuestSpec {
+            onlines_virtio_mem: true,
+            ..GuestSpec::default()
+        };
+        device.request(2 * GIB);
+        device.advance(&spec, 0.2, true);
+        device.advance(&spec, 10.0, false);
+        assert_eq!(device.plugged, 0, "the driver rests after its failure");
+        device.request(2 * GIB);
+        device.advance(&spec, 0.19, false);
+        assert!((1..2 * GIB).contains(&device.plugged));
+        device.advance(&spec, 0.5, false);
+        assert_eq!(device.plugged, 2 * GIB);
+    }
+
     /// The sizes in MiB are those of Debian 13 in QEMU.
     #[test]
     fn a_large_guest_plugs_only_whole_blocks_of_the_usable_region() {
@@ -208,7 +235,7 @@ mod tests {
             for mib in requests {
                 device.request(mib * MIB);
             }
-            device.advance(&spec, 10.0);
+            device.advance(&spec, 10.0, false);
             assert_eq!(
                 device.plugged / MIB,
                 plugged,

@@ -7,6 +7,7 @@ use super::files::{ContainerCpuLimit, Written};
 use super::guest::{Guest, Phase, Reaction};
 use super::load::Demand;
 use super::machine::{Config, Incoming, MIB, Machine};
+use super::reaction::{Delays, TOUCHES_MIB_PER_S};
 use super::scenario::{GuestSpec, Load, MonitorState};
 
 /// The memory of QEMU itself in MiB. The recorded process had 170 MiB more than its guest.
@@ -119,6 +120,8 @@ pub(crate) struct Vm {
     pub(crate) emulator_s: f64,
     /// The share of the VM's memory that the node has swapped out.
     pub(crate) swapped_fraction: f64,
+    /// The node's clock at the last step; `None` before the first one.
+    pub(crate) unix_s: Option<u64>,
     /// The state of its files.
     pub(crate) written: Written,
 }
@@ -154,6 +157,9 @@ impl Vm {
         }
         if let Beginning::Prelaunch = beginning {
             (machine.prelaunch, machine.running) = (true, false);
+        }
+        if let Some(balloon) = &mut machine.balloon {
+            balloon.delays = Delays(id as usize);
         }
         let spec = habits.guest.clone();
         let mut guest = match beginning {
@@ -198,6 +204,7 @@ impl Vm {
             cpu_short_s: 0.0,
             emulator_s: 0.0,
             swapped_fraction: 0.0,
+            unix_s: None,
             written: Written::default(),
         })
     }
@@ -240,6 +247,8 @@ impl Vm {
             // The step in which QEMU started began before it.
             incoming.age_s += dt.min((now - self.started).max(0.0));
         }
+        let had = self.guest.anonymous + self.guest.shared;
+        let balloon = self.machine.actual();
         for reaction in self
             .guest
             .advance(&mut self.machine, &self.demand, (now, dt, age))
@@ -253,6 +262,11 @@ impl Vm {
         self.emulator_s += own * dt;
         self.cpu_used = used - own;
         self.spread(cpu_demand.runnable - used, dt);
+        let allocated = (self.guest.anonymous + self.guest.shared - had).max(0.0);
+        self.work_on_memory(
+            allocated + balloon.abs_diff(self.machine.actual()) as f64 / MIB as f64,
+            dt,
+        );
         let missing = (self.cpu_wanted - self.cpu_used).max(0.0);
         self.cpu_short_core_s += missing * dt;
         if missing > self.cpu_wanted * 0.05 && missing > 0.02 {
@@ -262,6 +276,24 @@ impl Vm {
         self.cpu_pressure.advance(held_back, held_back, dt);
         // The scope has no I/O limit, so the node sees no such stall.
         self.io_pressure.advance(0.0, 0.0, dt);
+    }
+
+    /// Lets the guest send its statistics if they are due.
+    pub(crate) fn report(&mut self, now: f64) {
+        if let Some(unix_s) = self.unix_s {
+            self.guest.report(&mut self.machine, now, unix_s);
+        }
+    }
+
+    /// Gives the first vCPU the time that `mib` of memory or a boot have taken, as far as the load's CPU demand does not cover it.
+    ///
+    /// The control group does not count this time. A load can take gibibytes in one step, which would look like a demand for many cores.
+    fn work_on_memory(&mut self, mib: f64, dt: f64) {
+        let boots = self.machine.running && self.guest.is_booting();
+        let work_s = if boots { dt } else { mib / TOUCHES_MIB_PER_S };
+        if let Some(vcpu) = self.machine.vcpus.first_mut() {
+            vcpu.used_s += (work_s - self.cpu_used * dt).max(0.0);
+        }
     }
 
     /// Distributes the CPU time of `dt` seconds among the vCPU threads: evenly, or among as many as the load has

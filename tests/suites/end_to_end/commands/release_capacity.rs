@@ -170,7 +170,7 @@ fn doctor_warns_and_names_swap_only_beyond_the_safe_limit() {
         let text = node.agent(["doctor"]).stdout;
         Vec::from_iter(text.split_whitespace())
             .join(" ")
-            .contains("4 GiB of swap space on the node, together with")
+            .contains("4 GiB of swap space on the node raise the limit to at most 1.2")
     };
     assert!(warns());
     node.qm(["stop", "104"]).succeeded();

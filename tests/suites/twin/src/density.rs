@@ -88,7 +88,7 @@ fn day(seed: u64, count: u32) -> Day {
         memory: NODE,
         swap: 0,
         refills_huge_pages: false,
-        balloon: BalloonSpeed::EMULATED,
+        balloon: BalloonSpeed::KVM,
         guests,
         caches_fill_at: HOUR,
         cache_speed: CACHES_FILL,

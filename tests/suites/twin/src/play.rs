@@ -67,6 +67,7 @@ impl<'a> Play<'a> {
         self.judge
             .check_warnings(world, |vm| agent.warns_of_edited_ceiling(vm));
         self.judge.count_excess(world);
+        agent.visit(world, &mut self.judge);
     }
 
     /// The guests whose release has not ended.

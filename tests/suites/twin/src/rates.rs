@@ -1,9 +1,10 @@
-//! The speeds at which a program can allocate memory in a guest that must grow above its configured size for it.
+//! The speeds at which a program can allocate memory in a guest that needs the agent for it.
 
 use std::fmt;
 
 use crate::day::{
-    BalloonSpeed, Begins, CACHES_FILL, Command, Day, Event, Guest, Plugs, System, Trouble, What,
+    BalloonSpeed, Begins, CACHES_FILL, Command, Day, Event, Guest, LARGE_BY_THRESHOLD, Plugs,
+    SHRINKING, System, Trouble, What,
 };
 use crate::play::Play;
 
@@ -11,8 +12,11 @@ use crate::play::Play;
 pub const ATTEMPTS: u32 = 5;
 /// The second from which the guest has been prepared, restarted and at rest.
 const RISES_AT: u32 = 600;
+/// The same for a guest that the agent must reduce first.
+const REDUCED_AT: u32 = 5 * 3600;
+const FIRST_VM: u32 = 101;
 
-/// A guest with a full page cache on an empty node, whose need rises to 175 % of its configured size.
+/// Equal guests with full page caches on an empty node, whose needs rise at once.
 #[derive(Debug, Clone, Copy)]
 pub struct Trial {
     pub system: System,
@@ -23,28 +27,58 @@ pub struct Trial {
     pub plugs: bool,
     /// Whether the guest has the lock of a backup.
     pub is_locked: bool,
-    /// The need before the rise, in percent of the configured size.
+    pub guests: u32,
+    /// The need before the rise and after it, in percent of the configured size.
     pub full: i64,
+    pub rises_to: i64,
     /// In MiB a second.
     pub speed: i64,
 }
 
 impl Trial {
-    /// The number of [`ATTEMPTS`] in which no process is killed.
+    /// The number of programs that survive in all [`ATTEMPTS`].
     pub fn survivors(self) -> u32 {
-        let survives = |attempt: &u32| {
-            let day = self.day(RISES_AT + attempt);
+        let survivors = |attempt: u32| {
+            let mib = self.memory * (self.rises_to - self.full) / 100;
+            let rises_at = self.ready_at() + attempt;
+            let day = self.day(rises_at, mib);
             let mut play = Play::new(&day, true);
-            play.until(RISES_AT + 30 + (self.memory * 2 / self.speed) as u32);
+            play.until(rises_at - 1);
+            let has = play.world.vm(FIRST_VM).usable().unwrap();
+            assert!(has < self.memory * self.rises_to / 100, "{day}");
+            play.until(rises_at + 30 + (self.memory * 2 / self.speed) as u32);
             let findings = play.findings();
-            assert!(findings.rises[0].is_possible, "{day}");
-            !findings.has_loss()
+            assert!(findings.rises.iter().all(|rise| rise.is_possible), "{day}");
+            let lost = findings.rises.iter().filter(|rise| rise.is_lost).count();
+            assert_eq!(findings.has_loss(), lost > 0, "{day}");
+            self.guests - lost as u32
         };
-        (0..ATTEMPTS).filter(survives).count() as u32
+        (0..ATTEMPTS).map(survivors).sum()
     }
 
-    fn day(self, rises_at: u32) -> Day {
-        let vm = 101;
+    /// The most memory that the guest gets in any attempt, if its program takes only `mib`.
+    pub fn largest_growth(self, mib: i64) -> i64 {
+        let growth = |attempt: u32| {
+            let rises_at = self.ready_at() + attempt;
+            let day = self.day(rises_at, mib);
+            let mut play = Play::new(&day, true);
+            play.until(rises_at - 1);
+            let had = play.world.vm(FIRST_VM).usable().unwrap();
+            play.until(rises_at + 30);
+            play.world.vm(FIRST_VM).usable().unwrap() - had
+        };
+        (0..ATTEMPTS).map(growth).max().unwrap()
+    }
+
+    fn ready_at(self) -> u32 {
+        if self.tag == SHRINKING {
+            REDUCED_AT
+        } else {
+            RISES_AT
+        }
+    }
+
+    fn guest(self, vm: u32) -> Guest {
         let mut guest = Guest {
             id: vm,
             memory: self.memory,
@@ -66,42 +100,44 @@ impl Trial {
             begins: Begins::Running,
         };
         guest.base = self.memory * self.full / 100 - guest.need_at_rest();
-        let command = Command::Prepare {
-            deflate_on_oom: false,
-        };
-        let mut events = vec![
-            (10, What::Command { vm, command }),
-            (30, What::PowerCycle { vm }),
-            // From this event on, the agent leaves no tick out.
-            (RISES_AT - 6, What::CachesFill { lasts: 1 }),
-        ];
-        if self.is_locked {
-            let trouble = Trouble::Backup { vm };
-            events.push((
-                RISES_AT - 6,
-                What::Trouble {
-                    trouble,
-                    lasts: 3600,
-                },
-            ));
-        }
-        events.push((
-            rises_at,
-            What::Rise {
+        guest
+    }
+
+    fn day(self, rises_at: u32, mib: i64) -> Day {
+        let ids = FIRST_VM..FIRST_VM + self.guests;
+        // From this event on, the agent leaves no tick out.
+        let lively_at = self.ready_at() - 6;
+        let mut events = vec![(lively_at, What::CachesFill { lasts: 1 })];
+        for vm in ids.clone() {
+            if self.tag != SHRINKING {
+                let command = Command::Prepare {
+                    deflate_on_oom: false,
+                };
+                events.push((10, What::Command { vm, command }));
+                events.push((30, What::PowerCycle { vm }));
+            }
+            if self.is_locked {
+                let trouble = Trouble::Backup { vm };
+                let lasts = 3600;
+                events.push((lively_at, What::Trouble { trouble, lasts }));
+            }
+            let rise = What::Rise {
                 vm,
-                mib: self.memory * (175 - self.full) / 100,
+                mib,
                 speed: self.speed,
                 lasts: 600,
-            },
-        ));
+            };
+            events.push((rises_at, rise));
+        }
+        events.sort_by_key(|(at, _)| *at);
         Day {
             seed: 0,
             sizes_fit: true,
-            memory: 128 * 1024,
+            memory: 128 * 1024 * i64::from(self.guests),
             swap: 0,
             refills_huge_pages: false,
             balloon: self.balloon,
-            guests: vec![guest],
+            guests: ids.map(|vm| self.guest(vm)).collect(),
             caches_fill_at: 0,
             cache_speed: CACHES_FILL,
             events: Vec::from_iter(events.into_iter().map(|(at, what)| Event { at, what })),
@@ -120,7 +156,19 @@ impl fmt::Display for Trial {
         } else {
             "container".to_owned()
         };
-        let lock = if self.is_locked { ", locked" } else { "" };
-        f.pad(&format!("{kind}, {} GiB{lock}", self.memory / 1024))
+        write!(
+            f,
+            "{kind}, {} GiB, {} % full",
+            self.memory / 1024,
+            self.full
+        )?;
+        let notes = [
+            (self.tag == LARGE_BY_THRESHOLD, "threshold".to_owned()),
+            (self.tag == SHRINKING, "reduced".to_owned()),
+            (self.is_locked, "locked".to_owned()),
+            (self.guests > 1, format!("{} at once", self.guests)),
+        ];
+        let mut notes = notes.iter().filter(|(applies, _)| *applies);
+        notes.try_for_each(|(_, note)| write!(f, ", {note}"))
     }
 }

@@ -95,8 +95,12 @@ pub(crate) fn execute(vm: &mut Vm, command: &str, arguments: &Value, now: f64) -
         "object-del" => object_del(&mut vm.machine, arguments),
         "device_add" => device_add(vm, arguments, now),
         "device_del" => device_del(vm, &text(arguments, "id")?, now),
-        "qom-get" => qom_get(vm, arguments),
-        "qom-set" => qom_set(vm, arguments),
+        "qom-get" => {
+            // The answer to a poll can arrive between two steps of the node.
+            vm.report(now);
+            qom_get(vm, arguments)
+        }
+        "qom-set" => qom_set(vm, arguments, now),
         "human-monitor-command" => {
             let line = text(arguments, "command-line")?;
             Ok(Value::String(human_command(vm, &line, now)))
@@ -177,7 +181,7 @@ fn qom_get(vm: &Vm, arguments: &Value) -> Reply {
     }
 }
 
-fn qom_set(vm: &mut Vm, arguments: &Value) -> Reply {
+fn qom_set(vm: &mut Vm, arguments: &Value, now: f64) -> Reply {
     let (path, property) = (text(arguments, "path")?, text(arguments, "property")?);
     let is_named = |device: &&mut VirtioMem| path.rsplit('/').next() == Some(&device.id);
     if let Some(device) = vm.machine.virtio_mem.as_mut().filter(is_named) {
@@ -197,7 +201,7 @@ fn qom_set(vm: &mut Vm, arguments: &Value) -> Reply {
     if property != "guest-stats-polling-interval" {
         return Err(no_property(&property));
     }
-    balloon.polling_s = integer(arguments, "value")?;
+    balloon.set_polling(integer(arguments, "value")?, now);
     Ok(json!({}))
 }
 

@@ -75,7 +75,8 @@ impl Node {
         let shares = share_out(f64::from(node.cpus) - node.base_cpu, &cpu_demands);
         for (vm, (cpu_demand, used)) in self.vms.values_mut().zip(cpu_demands.iter().zip(&shares)) {
             vm.advance(now, dt, *cpu_demand, *used);
-            vm.guest.report(&mut vm.machine, now, unix_s);
+            vm.unix_s = Some(unix_s);
+            vm.report(now);
         }
         let rest = cpu_demands.iter().zip(&shares).skip(self.vms.len());
         for (container, (cpu_demand, used)) in self.containers.values_mut().zip(rest) {

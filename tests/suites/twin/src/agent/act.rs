@@ -320,7 +320,7 @@ impl Executor {
                 }
                 continue;
             }
-            let at = moment(world.now);
+            let at = world.moment();
             let position = position(world, &task.change);
             ended.push(ChangeResult {
                 now: position.map_or(Reading::unknown("not running"), |it| {

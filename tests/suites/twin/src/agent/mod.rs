@@ -14,6 +14,7 @@ use std::time::Duration;
 use vm_autoscale_cluster::{AgentReport, AppliedChange, Member, Round};
 use vm_autoscale_decide::{Learned, plan};
 use vm_autoscale_model::ticks::{Runner, Schedule};
+use vm_autoscale_model::visits::BEAT;
 use vm_autoscale_model::{
     Actor, Amount, Candidate, Change, ChangeResult, ClusterFindings, Hold, LastBoot, LiveSize,
     MemoryAccount, Mib, Pause, Resource, Settings, VmId,
@@ -29,7 +30,7 @@ use vm_autoscale_pve::ladder::DimmLimits;
 
 use crate::day::{Command, Day, Trouble};
 use crate::judge::Judge;
-use crate::world::{Vm, World, moment, node, vm_id};
+use crate::world::{SLICE, Vm, World, moment, node, vm_id};
 use act::Executor;
 use commands::{Assess, CommandRun};
 use observe::Observer;
@@ -258,6 +259,8 @@ pub(crate) struct Agent {
     orders: Vec<(u32, Command)>,
     /// The second of the last tick, and the memory that was available then.
     last_tick: (u32, i64),
+    /// The last second that the agent has not left out.
+    last_step: u32,
     /// The last second in which a change was in progress.
     last_change: u32,
     /// The version of /etc/pve, and the second since which it has not changed.
@@ -275,6 +278,7 @@ impl Agent {
             process: None,
             orders: Vec::new(),
             last_tick: (0, 0),
+            last_step: 0,
             last_change: 0,
             last_write: (0, 0),
             log: Vec::new(),
@@ -330,6 +334,7 @@ impl Agent {
         if now < self.wakes_at(world) {
             return;
         }
+        self.last_step = now;
         let mut process = self.process.take().unwrap_or_else(|| Process {
             // The first decision needs two samples.
             schedule: Schedule::new(span(now + 1)),
@@ -347,21 +352,15 @@ impl Agent {
             rounds: Default::default(),
             at_stop: Vec::new(),
         });
-        let mut ended = process.executor.advance(world);
-        ended
-            .iter()
-            .for_each(|done| self.finish(&mut process, done, now));
+        let mut ended = self.advance(&mut process, world);
+        process.observer.end_visits(world);
         if !self.orders.is_empty() || !process.executor.reserved.is_empty() {
             judge.watch_commands(world, |world| self.run_commands(&mut process, world));
         }
         let has_slot = |is_urgent| process.executor.slots.has_slot(is_urgent);
         if process.awaits_account || process.schedule.is_due(span(now), has_slot) {
             self.tick(&mut process, world, judge);
-            let at_once = process.executor.advance(world);
-            at_once
-                .iter()
-                .for_each(|done| self.finish(&mut process, done, now));
-            ended.extend(at_once);
+            ended.extend(self.advance(&mut process, world));
         }
         if !process.executor.is_idle() {
             self.last_change = now;
@@ -371,6 +370,43 @@ impl Agent {
         for done in &ended {
             judge.record_change(world, done);
         }
+    }
+
+    /// Takes the steps of the changes that are due. Returns the changes that have ended.
+    fn advance(&mut self, process: &mut Process, world: &mut World<'_>) -> Vec<ChangeResult> {
+        let ended = process.executor.advance(world);
+        for done in &ended {
+            self.finish(process, done, world);
+        }
+        ended
+    }
+
+    /// Makes the visits until the next second, and decides at once when one of them sees a rise.
+    pub(crate) fn visit(&mut self, world: &mut World<'_>, judge: &mut Judge) {
+        if self.last_step != world.now {
+            return;
+        }
+        let Some(mut process) = self.process.take() else {
+            return;
+        };
+        loop {
+            if world.ahead.is_multiple_of(BEAT.as_millis() as u32) {
+                process.observer.begin_visits(world);
+            }
+            let rising = process.observer.rising(world);
+            let is_over = rising.is_empty() && !process.observer.is_visiting();
+            if is_over || world.ahead + SLICE >= 1000 {
+                break;
+            }
+            world.run_ahead(&rising);
+            if process.observer.end_visits(world) {
+                self.tick(&mut process, world, judge);
+                for done in self.advance(&mut process, world) {
+                    judge.record_change(world, &done);
+                }
+            }
+        }
+        self.process = Some(process);
     }
 
     /// The first second in which the agent does anything, if the world stays as it is.
@@ -432,7 +468,9 @@ impl Agent {
         for (vm, is_first) in &plan.safeguards.killed_first {
             world.vm_mut(vm.get()).oom_score = if *is_first { RAISED_OOM_SCORE } else { 0 };
         }
-        process.observer.watch_closely(&plan, world);
+        process
+            .observer
+            .follow_decision(&snapshot, &plan, world.elapsed());
         process.check_next_starts(world, &self.settings);
         process.check_conflicts(world);
         for id in process.due_preparations(world, &self.settings) {
@@ -460,7 +498,8 @@ impl Agent {
         if world.now - self.last_write.1 > ROUNDS_FOR && findings.by_hand.is_empty() {
             return findings.clone();
         }
-        *rounds += 1;
+        // A tick between two seconds adds no time.
+        *rounds += u32::from(world.ahead == 0);
         let (mut vms, executor) = (readings.presence(), &process.executor);
         for (vm, seen) in &mut vms {
             seen.settings
@@ -491,11 +530,12 @@ impl Agent {
         findings.clone()
     }
 
-    fn finish(&mut self, process: &mut Process, done: &ChangeResult, now: u32) {
+    fn finish(&mut self, process: &mut Process, done: &ChangeResult, world: &World<'_>) {
+        let now = world.now;
         let change = &done.change;
         self.learned.record_outcome(done);
         process.schedule.record_end(done);
-        process.observer.changed(change.vm.get());
+        process.observer.changed(change.vm.get(), world.elapsed());
         if done.outcome.moved() {
             process.notes.push(AppliedChange {
                 done: done.clone(),
@@ -573,7 +613,7 @@ impl Agent {
                         world.vm_mut(id).oom_score = 0;
                     }
                     world.read_config(id);
-                    process.observer.changed(id);
+                    process.observer.changed(id, world.elapsed());
                     self.last_change = now;
                     self.log
                         .push((now, format!("VM {id}: {command:?}: {done:?}")));

@@ -1,6 +1,7 @@
 //! Turns the world into readings, with the delays of the real observer.
 
 mod container;
+mod visits;
 
 pub(super) use container::container_readings;
 
@@ -12,10 +13,11 @@ use vm_autoscale_methods::method_states;
 use vm_autoscale_model::ticks::{
     LOW_MEMORY_INTERVAL, NORMAL_INTERVAL, SHORT_INTERVAL, has_little_memory,
 };
+use vm_autoscale_model::visits::Visits;
 use vm_autoscale_model::{
     Capabilities, Cores, CpuSample, CpuUsage, HostView, Limits, MemoryDemand, MemoryNeed, Mib,
-    Moment, Plan, Power, Reading, RunPhase, RunningChange, Selection, Settings, Source, Unselected,
-    VmId, VmView,
+    Moment, Power, Reading, RunPhase, RunningChange, Selection, Settings, Source, Unselected, VmId,
+    VmView,
 };
 use vm_autoscale_observe::guest::{self, GuestSystem, StatsTracker};
 use vm_autoscale_observe::{DaemonInputs, Readings, VmReadings};
@@ -46,7 +48,13 @@ struct Watch {
     /// The memory devices in these answers.
     memory: Option<MemorySize>,
     has_new_statistics: bool,
-    can_grow: bool,
+    is_visited: bool,
+    /// The running visit, the number of all, and the time of the last one that was answered.
+    visit: Option<visits::Visit>,
+    visits: u32,
+    fetched: Option<Moment>,
+    /// The time of the last reading of the vCPUs, and the time for which they were busy until then.
+    busy_time: (Duration, Duration),
     /// The product's estimate of the need, and its last result.
     tracker: StatsTracker,
     need: Option<Reading<MemoryNeed>>,
@@ -64,6 +72,7 @@ pub(super) struct Observer {
     pub(super) also_read: Vec<VmId>,
     watches: BTreeMap<u32, Watch>,
     containers: BTreeMap<u32, container::Watch>,
+    visits: Visits,
     last_tick: u32,
     /// The least and the most available memory of the node since it last changed by [`MOVED`].
     available: (i64, i64),
@@ -77,20 +86,12 @@ fn mib(size: i64) -> Mib {
 
 impl Observer {
     /// Drops the readings of a VM that was changed.
-    pub(super) fn changed(&mut self, id: u32) {
+    pub(super) fn changed(&mut self, id: u32, now: Duration) {
         if let Some(watch) = self.watches.get_mut(&id) {
             (watch.answers, watch.resident) = (None, None);
+            watch.visit = watch.visit.map(visits::Visit::outdated);
         }
-    }
-
-    /// Reads the VMs that can grow every second from now on.
-    pub(super) fn watch_closely(&mut self, plan: &Plan, world: &mut World<'_>) {
-        for (id, watch) in &mut self.watches {
-            watch.can_grow = plan.watched.contains(&vm_id(*id));
-            if let Some(qemu) = &mut world.vm_mut(*id).qemu {
-                qemu.polls_every = if watch.can_grow { 1 } else { 2 };
-            }
-        }
+        self.visits.expect_move(vm_id(id), now);
     }
 
     pub(super) fn read(
@@ -99,7 +100,7 @@ impl Observer {
         settings: &Settings,
         changes: impl Fn(VmId) -> Vec<RunningChange>,
     ) -> Readings {
-        let now = moment(world.now);
+        let now = world.moment();
         let since = span(world.now - std::mem::replace(&mut self.last_tick, world.now));
         let (mut vms, mut unselected) = (BTreeMap::new(), Unselected::default());
         let mut host = fixture::node([]).host;
@@ -123,17 +124,15 @@ impl Observer {
                 || settings.selection(&candidate(vm)) != Selection::No;
             if vm.is_here() && is_read {
                 let id = vm.guest.id;
-                let mut view = match vm.guest.is_container() {
-                    true => self
-                        .containers
-                        .entry(id)
-                        .or_default()
-                        .view(world, vm, since),
-                    false => self
-                        .watches
-                        .entry(id)
-                        .or_default()
-                        .view(vm, settings, world.now, since),
+                let mut view = if vm.guest.is_container() {
+                    let watch = self.containers.entry(id).or_default();
+                    watch.view(world, vm, since)
+                } else {
+                    let watch = self.watches.entry(id).or_default();
+                    if self.visits.has_risen(vm_id(id)) {
+                        watch.resident = None;
+                    }
+                    watch.view(world, vm, settings, since)
                 };
                 view.running_changes = changes(view.id);
                 vms.insert(view.id, view);
@@ -245,10 +244,12 @@ fn add_other(host: &mut HostView, unselected: &mut Unselected, vm: &Vm<'_>, qemu
 
 impl Watch {
     /// Queries the monitor and reads the control group, if they are due.
-    fn update(&mut self, vm: &Vm<'_>, qemu: &Qemu, now: u32) {
+    fn update(&mut self, world: &World<'_>, vm: &Vm<'_>, qemu: &Qemu) {
+        let now = world.now;
         if self.started != Some(qemu.started) {
             *self = Self {
                 started: Some(qemu.started),
+                visit: self.visit.map(visits::Visit::outdated),
                 tracker: StatsTracker::new(GuestSystem::of(&vm.config, qemu.deflates_on_oom)),
                 ..Self::default()
             };
@@ -257,27 +258,15 @@ impl Watch {
             let is_tight = statistics.is_some_and(|it| has_little_memory(mib(it.available)));
             span(now - at)
                 >= match (is_tight, self.has_new_statistics) {
-                    _ if self.can_grow || self.need.is_none() => SHORT_INTERVAL,
+                    _ if self.need.is_none() => SHORT_INTERVAL,
+                    _ if self.is_visited => NORMAL_INTERVAL,
                     (false, _) => NORMAL_INTERVAL,
                     (true, true) => LOW_MEMORY_INTERVAL,
                     (true, false) => SHORT_INTERVAL,
                 }
         });
         if is_due {
-            let before = self.answers.replace((now, qemu.actual, qemu.statistics));
-            let stamp = |statistics: Option<Statistics>| statistics.map(|it| it.at);
-            self.has_new_statistics =
-                before.is_none_or(|(.., before)| stamp(before) != stamp(qemu.statistics));
-            self.memory = Some(memory_size(qemu));
-            let given = (mib(qemu.allocated()), self.memory);
-            self.need = qemu.statistics.map(|statistics| {
-                guest::need(
-                    given,
-                    &guest_stats(vm.guest, statistics),
-                    moment(now),
-                    &mut self.tracker,
-                )
-            });
+            self.query(vm.guest, qemu, now, world.moment());
         }
         if self.resident.is_none_or(|(at, _)| now - at >= READ_EVERY) {
             self.resident = Some((now, qemu.resident));
@@ -287,11 +276,35 @@ impl Watch {
         }
     }
 
-    fn view(&mut self, vm: &Vm<'_>, settings: &Settings, now: u32, since: Duration) -> VmView {
+    /// Takes the answers of the monitor in the second `now`, at the time `at`.
+    fn query(&mut self, guest: &Guest, qemu: &Qemu, now: u32, at: Moment) {
+        let before = self.answers.replace((now, qemu.actual, qemu.statistics));
+        let stamp = |statistics: Option<Statistics>| statistics.map(|it| it.at);
+        self.has_new_statistics =
+            before.is_none_or(|(.., before)| stamp(before) != stamp(qemu.statistics));
+        self.memory = Some(memory_size(qemu));
+        let given = (mib(qemu.allocated()), self.memory);
+        self.need = qemu.statistics.map(|statistics| {
+            let stats = GuestStats {
+                fetched: self.fetched,
+                ..guest_stats(guest, statistics)
+            };
+            guest::need(given, &stats, at, &mut self.tracker)
+        });
+    }
+
+    fn view(
+        &mut self,
+        world: &World<'_>,
+        vm: &Vm<'_>,
+        settings: &Settings,
+        since: Duration,
+    ) -> VmView {
+        let now = world.now;
         let Some(qemu) = running(vm, now) else {
             return stopped(vm);
         };
-        self.update(vm, qemu, now);
+        self.update(world, vm, qemu);
         let ((asked, actual, statistics), (read, resident)) =
             self.answers.zip(self.resident).unwrap();
         let reports = statistics.is_some();
@@ -306,9 +319,13 @@ impl Watch {
         };
         let mut view = self.outline.get_or_insert_with(make).2.clone();
 
-        let at = moment(now);
+        let at = world.moment();
         (view.uptime, view.resumed) = (
-            Reading::known(span(uptime(qemu, now)), at, Source::Proc),
+            Reading::known(
+                span(uptime(qemu, now)) + at.since(moment(now)),
+                at,
+                Source::Proc,
+            ),
             qemu.is_resumed,
         );
 

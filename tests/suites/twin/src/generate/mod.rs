@@ -130,12 +130,12 @@ pub fn on_kvm(day: &Day) -> Day {
     }
 }
 
-/// A day of `seed` on a node with this `protection`. With all its VMs running, the node is overcommitted by `ratio` as the
+/// A day of `seed` with virtio-mem, on a node with this `protection`. With all its VMs running, the node is overcommitted by `ratio` as the
 /// product counts it: their configured sizes, divided by the memory that the node has for them.
 pub fn day_at(seed: u64, ratio: f64, protection: Protection) -> Day {
     let mut rng = Rng::with_seed(seed);
     let draw = || {
-        let mut day = Draw::day(seed, rng.fork(), Some(100));
+        let mut day = with_virtio_mem(&Draw::day(seed, rng.fork(), Some(100)));
         let memory = |guest: &Guest| match guest.is_container() {
             true => guest.base,
             false => (day.largest_size(guest) as f64 / ratio) as i64,

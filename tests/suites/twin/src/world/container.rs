@@ -6,8 +6,8 @@
 use vm_autoscale_model::{ContainerLimits, Mib};
 use vm_autoscale_pve::VmConfig;
 
-use super::Load;
 use super::programs::{Programs, Victim};
+use super::{Load, Part};
 use crate::day::{Guest, System};
 
 /// The seconds for which a program with ordinary pages waits before it is killed, as recorded with Node.js. One with huge
@@ -69,7 +69,7 @@ impl Container {
     /// Simulates the second `now`. Returns the victim of the OOM killer, and the memory that the container needed.
     pub(super) fn step(&mut self, guest: &Guest, now: u32, load: Load) -> Option<(Victim, i64)> {
         let had = self.programs.size();
-        self.programs.step(guest, now);
+        self.programs.step(guest, now, Part::WHOLE);
         let need = self.programs.size();
         let mut victim = None;
         if need > self.soft_limit {
@@ -94,7 +94,7 @@ impl Container {
         }
 
         let left = (self.soft_limit - self.programs.size()).max(0);
-        let cache = load.fill(guest, self.cache);
+        let cache = load.fill(guest, self.cache, Part::WHOLE);
         let is_squeezed = self.cache > left || (load.has_jobs && cache > left);
         if is_squeezed || self.stalled > 0 {
             self.squeezed_at = Some(now);

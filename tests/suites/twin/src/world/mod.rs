@@ -13,6 +13,7 @@ mod programs;
 mod qemu;
 mod qm;
 mod rest;
+mod slices;
 mod snapshots;
 mod virtio_mem;
 
@@ -33,6 +34,8 @@ pub(crate) use preparation::Preparation;
 pub(crate) use programs::{Programs, Victim};
 pub(crate) use qemu::{Qemu, Statistics, WATERMARK};
 pub(crate) use qm::{Setting, with_pending_applied};
+use slices::Part;
+pub(crate) use slices::{SLICE, answer_delay};
 
 /// The seconds until the admin starts a killed guest again. The time doubles with each kill of the guest.
 const RESTARTS_AFTER: u32 = 1800;
@@ -70,11 +73,12 @@ struct Load {
 }
 
 impl Load {
-    /// The page cache of `guest` after this second, if it has `cache` and no limit.
-    fn fill(self, guest: &Guest, cache: i64) -> i64 {
-        match self.has_jobs {
-            true => cache + CACHES_FILL,
-            false => (cache + self.reads).min(guest.files).max(cache),
+    /// The page cache of `guest` after this `part` of the second, if it has `cache` and no limit.
+    fn fill(self, guest: &Guest, cache: i64, part: Part) -> i64 {
+        if self.has_jobs {
+            cache + part.of(CACHES_FILL)
+        } else {
+            (cache + part.of(self.reads)).min(guest.files).max(cache)
         }
     }
 }
@@ -159,6 +163,8 @@ pub(crate) struct Vm<'a> {
 pub(crate) struct World<'a> {
     pub(crate) day: &'a Day,
     pub(crate) now: u32,
+    /// The milliseconds of the next second that have passed: see [`slices`].
+    pub(crate) ahead: u32,
     pub(crate) files: Files,
     pub(crate) vms: Vec<Vm<'a>>,
     /// The damage in this second.
@@ -351,6 +357,7 @@ impl<'a> World<'a> {
         let mut world = Self {
             day,
             now: 0,
+            ahead: 0,
             files: Files::default(),
             vms: day.guests.iter().map(vm).collect(),
             harms: Vec::new(),
@@ -446,6 +453,7 @@ impl<'a> World<'a> {
     /// Simulates the next second. Returns its events.
     pub(crate) fn step(&mut self) -> &'a [Event] {
         self.now += 1;
+        self.ahead = 0;
         let (now, day) = (self.now, self.day);
         let coming = &day.events[self.happened..];
         let events = &coming[..coming.iter().take_while(|it| it.at <= now).count()];
@@ -462,16 +470,7 @@ impl<'a> World<'a> {
             self.power_off();
         }
 
-        let load = Load {
-            reads: if now >= day.caches_fill_at {
-                day.cache_speed
-            } else {
-                0
-            },
-            has_jobs: now < self.jobs_until,
-            balloon: day.balloon,
-            is_overloaded: self.has(Trouble::Overload) || self.available() < 0,
-        };
+        let load = self.load(now);
         for index in 0..self.vms.len() {
             self.step_vm(index, load);
         }
@@ -484,6 +483,20 @@ impl<'a> World<'a> {
         }
         self.note_movement();
         events
+    }
+
+    fn load(&self, second: u32) -> Load {
+        let day = self.day;
+        Load {
+            reads: if second >= day.caches_fill_at {
+                day.cache_speed
+            } else {
+                0
+            },
+            has_jobs: second < self.jobs_until,
+            balloon: day.balloon,
+            is_overloaded: self.has(Trouble::Overload) || self.available() < 0,
+        }
     }
 
     /// The guest that the OOM killer of the host chooses: the one with the largest process, to which its `oom_score` adds.
@@ -548,38 +561,47 @@ impl<'a> World<'a> {
 
     fn step_vm(&mut self, index: usize, load: Load) {
         let (now, vm) = (self.now, &mut self.vms[index]);
-        let (id, guest, need) = (vm.guest.id, vm.guest, vm.need());
+        let id = vm.guest.id;
         if vm.stops_at.is_some_and(|at| at <= now) {
             return self.stop(id);
         }
-        let killed = match (&mut vm.place, &mut vm.qemu, &mut vm.container) {
+        match (&mut vm.place, &mut vm.qemu, &mut vm.container) {
             (Place::Arriving { speed, resident }, Some(qemu), _) => {
                 *resident = (*resident + *speed).min(qemu.resident);
                 self.stirred = now;
                 if *resident == qemu.resident {
                     self.move_file(id, Place::Here);
                 }
-                return;
             }
             (Place::Leaving { until }, ..) if now >= *until => {
                 self.stop(id);
-                return self.move_file(id, Place::Gone);
+                self.move_file(id, Place::Gone);
             }
-            (place, Some(qemu), _) => qemu
-                .step(guest, now, load, matches!(place, Place::Leaving { .. }))
-                .map(|victim| (victim, qemu.used)),
-            (_, _, Some(container)) => container.step(guest, now, load),
             (_, None, None) => {
                 let is_due = vm.starts_at.is_some_and(|at| at.max(self.up_at) <= now);
                 if is_due && self.obstacle(id).is_none() {
                     self.start(id);
                 }
-                return;
             }
+            _ => self.step_guest(index, load, now, Part::WHOLE.to),
+        }
+    }
+
+    /// Simulates a running guest in the second `now`; a VM only `until` this millisecond of it.
+    fn step_guest(&mut self, index: usize, load: Load, now: u32, until: u32) {
+        let vm = &mut self.vms[index];
+        let (id, guest, need) = (vm.guest.id, vm.guest, vm.need());
+        let is_migrating = matches!(vm.place, Place::Leaving { .. });
+        let killed = match (&mut vm.qemu, &mut vm.container) {
+            (Some(qemu), _) => qemu
+                .step(guest, (now, until), load, is_migrating)
+                .map(|victim| (victim, qemu.used)),
+            (_, Some(container)) => container.step(guest, now, load),
+            (None, None) => None,
         };
         let is_changing = |programs: &Programs| programs.is_changing(guest, now);
         if vm.need() != need || vm.programs().is_some_and(is_changing) {
-            self.stirred = now;
+            self.stirred = self.now;
         }
         if let Some((victim, need)) = killed {
             let has = vm.usable().unwrap();

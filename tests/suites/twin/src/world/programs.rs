@@ -1,5 +1,6 @@
 //! The programs of a guest: those that always run, and the one of a rise.
 
+use super::Part;
 use crate::day::{Event, Guest, What};
 
 /// The speed at which the programs allocate their memory after a boot, in MiB a second.
@@ -71,16 +72,16 @@ impl Programs {
         self.base.max(self.risen)
     }
 
-    /// Lets the programs allocate what they want in the second `now`.
-    pub(super) fn step(&mut self, guest: &Guest, now: u32) {
-        self.base = (self.base + PROGRAMS_START).min(guest.base);
+    /// Lets the programs allocate what they want in this `part` of the second `now`.
+    pub(super) fn step(&mut self, guest: &Guest, now: u32, part: Part) {
+        self.base = (self.base + part.of(PROGRAMS_START)).min(guest.base);
         self.reads.take_if(|reads| now >= reads.end());
         self.rise.take_if(|rise| now >= rise.end());
         self.risen = match self.rise {
             Some(Event {
                 at,
                 what: What::Rise { mib, speed, .. },
-            }) if now > at => mib.min(self.risen + speed),
+            }) if now > at => mib.min(self.risen + part.of(speed)),
             _ => 0,
         };
     }

@@ -4,8 +4,8 @@ use vm_autoscale_model::Mib;
 use vm_autoscale_pve::{Hotplug, VmConfig};
 
 use super::programs::{Programs, Victim};
-use super::virtio_mem::Device;
-use super::{Harm, Load};
+use super::virtio_mem::{Device, Obstacles};
+use super::{Harm, Load, Part};
 use crate::day::{Guest, QEMU, Quirk};
 
 /// The memory of a QEMU that has never executed its guest, as recorded.
@@ -18,6 +18,11 @@ const WITHOUT_DIMMS: i64 = 1024;
 const MIN_FREE: i64 = 16;
 /// The free memory that MemAvailable does not count, and that the page cache leaves.
 pub(crate) const WATERMARK: i64 = 74;
+
+/// The seconds between two polls of the statistics (QemuServer.pm: vm_start_nolock).
+const POLLS_EVERY: u32 = 2;
+/// A boot takes at least as much CPU time as touching this many MiB.
+const WORK_OF_BOOT: i64 = 4096;
 
 /// The percentage of a page cache that stays in transparent huge pages after the balloon has taken it. The kernel frees that under
 /// pressure, so it counts as available until khugepaged has refilled it, which a real one did at 0.83 MiB a second.
@@ -75,8 +80,12 @@ pub(crate) struct Qemu {
     kills: u64,
     /// The second at which an edit has last lowered the target in this boot, and the memory that the guest used then.
     pub(super) lowered_by_edit: Option<(u32, i64)>,
-    /// The seconds between two polls of the statistics.
-    pub(crate) polls_every: u32,
+    /// The memory that the programs and the balloon have worked on. It takes vCPU time.
+    pub(crate) touched: i64,
+    /// The milliseconds of the next second that were simulated already.
+    ahead: u32,
+    /// The statistics that Windows has collected for its next answer.
+    collected: Option<Statistics>,
     /// The state of the guest in the last second. The statistics of a poll are that old.
     measured: Option<Statistics>,
     pub(crate) statistics: Option<Statistics>,
@@ -114,7 +123,9 @@ impl Qemu {
             reclaimed: 0,
             kills: 0,
             lowered_by_edit: None,
-            polls_every: 2,
+            touched: 0,
+            ahead: 0,
+            collected: None,
             statistics: None,
         };
         qemu.reset(guest, now);
@@ -141,7 +152,8 @@ impl Qemu {
             };
         (self.online, self.lowered_by_edit) = (self.vcpus, None);
         (self.actual, self.rests, self.programs) = (self.memory, false, Programs::default());
-        (self.measured, self.statistics) = (None, None);
+        (self.measured, self.collected, self.statistics) = (None, None, None);
+        self.touched += WORK_OF_BOOT;
         self.virtio_mem.iter_mut().for_each(Device::reset);
         (self.cache, self.reclaimed, self.kills) = (0, 0, 0);
     }
@@ -263,19 +275,52 @@ impl Qemu {
         }
     }
 
-    /// Simulates the second `now`. Returns the victim of the guest's OOM killer.
+    /// The answer of the guest to a request in the second `now`. Windows sends what it has collected after its last answer.
+    pub(crate) fn fetch(&mut self, guest: &Guest, now: u32) -> Option<Statistics> {
+        if guest.quirk == Some(Quirk::NoBalloonDriver) {
+            return None;
+        }
+        let present = self.measured?;
+        let sent = if guest.is_windows() {
+            self.collected.replace(present)?
+        } else {
+            present
+        };
+        Some(Statistics { at: now, ..sent })
+    }
+
+    /// Stores an `answer` of the guest, unless it has begun to boot since, or a poll was quicker.
+    pub(crate) fn deliver(&mut self, answer: Option<Statistics>) {
+        let is_newest =
+            |answer: &Statistics| self.statistics.is_none_or(|last| last.at <= answer.at);
+        if self.measured.is_some() && answer.as_ref().is_some_and(is_newest) {
+            self.statistics = answer;
+        }
+    }
+
+    /// Simulates the second `now` `until` this millisecond. Returns the victim of the guest's OOM killer.
     pub(super) fn step(
         &mut self,
         guest: &Guest,
-        now: u32,
+        (now, until): (u32, u32),
         load: Load,
         is_migrating: bool,
     ) -> Option<Victim> {
+        let part = Part {
+            from: self.ahead,
+            to: until,
+        };
+        self.ahead = until % Part::WHOLE.to;
         if self.is_prelaunch {
             return None;
         }
+        let obstacles = Obstacles {
+            is_migrating,
+            is_overloaded: load.is_overloaded,
+            has_run_out: self.programs.is_rising() && self.used + WATERMARK >= self.usable(guest),
+        };
         if let Some(device) = self.virtio_mem.as_mut().filter(|_| now >= self.driver_at) {
-            device.step(now, is_migrating, load.is_overloaded);
+            device.step(now, part, obstacles);
         }
         let plugged = self.virtio_mem.map_or(0, |device| device.plugged);
         let kernel = Guest::kernel(self.memory + plugged - self.offline(guest));
@@ -283,21 +328,22 @@ impl Qemu {
             // The pages of an earlier boot stay on the node until the driver reports them as free.
             self.used = kernel;
             self.resident = match guest.is_windows() || guest.quirk == Some(Quirk::ClearsMemory) {
-                true => (self.resident + ZEROES).min(QEMU + self.usable(guest)),
+                true => (self.resident + part.of(ZEROES)).min(QEMU + self.usable(guest)),
                 false => self.resident.max(QEMU + kernel),
             };
             return None;
         }
         let had = self.actual;
-        let most = (self.actual + load.balloon.returns).min(self.memory);
+        let most = (self.actual + part.of(load.balloon.returns)).min(self.memory);
         let has_driver = guest.quirk != Some(Quirk::NoBalloonDriver);
         if has_driver && !self.rests && self.actual != self.target {
             self.actual = self
                 .target
-                .max(self.actual - self.takes(guest, load))
+                .max(self.actual - part.of(self.takes(guest, load)))
                 .min(most);
         }
-        self.programs.step(guest, now);
+        let programs_had = self.programs.size();
+        self.programs.step(guest, now, part);
 
         let lacks = kernel + self.programs.size() + MIN_FREE - self.usable(guest);
         if lacks > 0 && self.deflates_on_oom {
@@ -308,6 +354,7 @@ impl Qemu {
                 self.programs.hold_back(lacks - gets);
             }
         }
+        self.touched += (self.programs.size() - programs_had).max(0) + (self.actual - had).abs();
         self.used = kernel + self.programs.size();
         let usable = self.usable(guest);
         let victim = (self.used + MIN_FREE > usable).then(|| {
@@ -318,7 +365,7 @@ impl Qemu {
         let available = (usable - self.used - WATERMARK).max(0);
         self.reclaimed += (self.cache - available).max(0);
         let read = self.programs.disk_reads(self.cache).unwrap_or(0);
-        self.cache = (load.fill(guest, self.cache) + read).min(available);
+        self.cache = (load.fill(guest, self.cache, part) + part.of(read)).min(available);
         // Linux reports its free pages to the node, and Windows does not.
         let own = QEMU
             + if guest.is_windows() {
@@ -336,8 +383,10 @@ impl Qemu {
             self.discarded -= touched * STAYS_IN_HUGE_PAGES / 100;
         }
         self.resident = own + self.refilled;
-        if has_driver && (now + guest.id).is_multiple_of(self.polls_every) {
+        let is_whole = self.ahead == 0;
+        if has_driver && is_whole && (now + guest.id).is_multiple_of(POLLS_EVERY) {
             self.statistics = self.measured;
+            self.collected = self.measured;
         }
         let boot_memory = if self.has_dimms {
             WITHOUT_DIMMS
@@ -352,7 +401,7 @@ impl Qemu {
             usable - boot_memory / 64
         };
         self.measured = Some(Statistics {
-            at: now,
+            at: if is_whole { now } else { now - 1 },
             total,
             cache: self.cache,
             need: usable - available,

@@ -2,6 +2,7 @@
 
 use vm_autoscale_model::{Mib, VirtioMem};
 
+use super::{Part, answer_delay};
 use crate::day::Plugs;
 
 /// The speeds of the driver, in MiB a second.
@@ -17,6 +18,16 @@ const SLAB_LASTS: u32 = 3600;
 /// The seconds after which the driver repeats what has failed.
 const RETRIES_AFTER: u32 = 50;
 
+/// What stops the driver or slows it down.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Obstacles {
+    /// QEMU refuses the driver during a migration.
+    pub(super) is_migrating: bool,
+    pub(super) is_overloaded: bool,
+    /// The driver needs memory for the page structures of new blocks. In a guest without any, it logs "adding memory failed: -12".
+    pub(super) has_run_out: bool,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Device {
     plugs: Plugs,
@@ -29,6 +40,9 @@ pub(crate) struct Device {
     onlines: bool,
     /// The second until which the driver rests.
     rests_until: u32,
+    /// The number of requests, and the milliseconds until the driver begins with the last one.
+    requests: u32,
+    begins_in: u32,
     /// The most that has been online in this boot, and the second of the last plug.
     peak: (i64, u32),
 }
@@ -44,6 +58,8 @@ impl Device {
             offline: 0,
             onlines,
             rests_until: 0,
+            requests: 0,
+            begins_in: 0,
             peak: (0, 0),
         }
     }
@@ -69,6 +85,10 @@ impl Device {
 
     /// Sets the request, which wakes the driver even if the value is the same.
     pub(crate) fn request(&mut self, size: Mib) {
+        if self.requested == self.plugged {
+            self.requests += 1;
+            self.begins_in = answer_delay(self.requests + size.0 as u32 / 2);
+        }
         (self.requested, self.rests_until) = (size.0 as i64, 0);
     }
 
@@ -79,20 +99,23 @@ impl Device {
         }
     }
 
-    /// Lets the driver work in the second `now`. QEMU refuses it while it `is_migrating`. It also unplugs memory that programs use.
-    pub(super) fn step(&mut self, now: u32, is_migrating: bool, is_overloaded: bool) {
-        if self.plugs == Plugs::NoDriver || self.requested == self.plugged || now < self.rests_until
-        {
+    /// Lets the driver work in this `part` of the second `now`. It also unplugs memory that programs use.
+    pub(super) fn step(&mut self, now: u32, mut part: Part, obstacles: Obstacles) {
+        let waited = self.begins_in.min(part.to - part.from);
+        self.begins_in -= waited;
+        part.from += waited;
+        let has_work = self.plugs != Plugs::NoDriver && self.requested != self.plugged;
+        if !has_work || part.from == part.to || now < self.rests_until {
             return;
         }
-        if is_migrating {
+        let plugs = self.requested > self.plugged;
+        if obstacles.is_migrating || (plugs && obstacles.has_run_out) {
             self.rests_until = now + RETRIES_AFTER;
-        } else if self.requested > self.plugged {
-            let more = (self.requested - self.plugged).min(if self.onlines {
-                PLUGS
-            } else {
-                MOST_OFFLINE - self.offline
-            });
+        } else if plugs {
+            let mut more = (self.requested - self.plugged).min(part.of(PLUGS));
+            if !self.onlines {
+                more = more.min(MOST_OFFLINE - self.offline);
+            }
             self.plugged += more;
             self.offline += if self.onlines { 0 } else { more };
             if more > 0 {
@@ -106,12 +129,12 @@ impl Device {
                 _ if has_slab => peak / 6 * 2,
                 _ => REMAINDER,
             };
-            let speed = if is_overloaded {
+            let speed = if obstacles.is_overloaded {
                 UNPLUGS_IN_OVERLOAD
             } else {
                 UNPLUGS
             };
-            let less = (self.plugged - self.requested.max(stays)).clamp(0, speed);
+            let less = (self.plugged - self.requested.max(stays)).clamp(0, part.of(speed));
             self.plugged -= less;
             self.offline = (self.offline - less).max(0);
         }
