@@ -12,8 +12,6 @@
 //! With the word `fixed`, it prints the cost of a managed VM that cannot change: one as Proxmox VE creates it, on a node with
 //! capacity. The goal is 0.05 ms.
 //!
-//! With the word `prepared`, it measures VMs that may grow to four times their memory, and are therefore read every second.
-//!
 //! With the word `hour`, the benchmark instead runs busy VMs for an hour. Every five minutes it prints the memory of the
 //! daemon, which must stay flat, and the bytes that the kernel has to write to the disk for the daemon.
 
@@ -58,8 +56,6 @@ enum Guests {
     Tight,
     /// Enough, and the VMs have no hotplug, so nothing of them can change while the node has capacity.
     Fixed,
-    /// Enough, and the VMs can grow into a ceiling, so the agent queries their QEMUs every second.
-    Prepared,
     /// Enough, and the guests have not opted in, so the agent samples them once a minute.
     Unmanaged,
 }
@@ -110,12 +106,6 @@ fn main() {
             .into_iter()
             .filter(|count| *count > 0)
             .for_each(measure_fixed);
-    }
-    if std::env::args().any(|word| word == "prepared") {
-        for count in counts {
-            measure(count, Guests::Prepared, Beside::Nothing);
-        }
-        return;
     }
     for count in counts {
         let quiet = measure(count, Guests::Calm, Beside::Nothing);
@@ -213,7 +203,7 @@ fn large(count: u32) -> impl FnOnce(&mut Scenario) {
 /// A node with `count` VMs whose sizes fit their needs.
 fn node_with(count: u32, guests: Guests) -> Node {
     let used = match guests {
-        Guests::Calm | Guests::Fixed | Guests::Prepared | Guests::Unmanaged => 1500.0,
+        Guests::Calm | Guests::Fixed | Guests::Unmanaged => 1500.0,
         Guests::Tight => 3600.0,
     };
     // The counters of the simulated node rise in steps, so one sample can contain two of them, and more if the simulator is
@@ -224,7 +214,6 @@ fn node_with(count: u32, guests: Guests) -> Node {
         let vm = match guests {
             Guests::Calm | Guests::Tight => vm,
             Guests::Fixed => vm.cores(2).without("vcpus").without("hotplug"),
-            Guests::Prepared => vm.memory(16384).set("hotplug", "cpu").set("shares", 0),
             Guests::Unmanaged => vm.without("tags"),
         };
         // With a balloon below its memory, the VM would start small and grow.
@@ -240,12 +229,7 @@ fn measure(count: u32, guests: Guests, beside: Beside) -> Duration {
         Beside::Export => "metrics: {textfile: true, pve_servers: true}\n",
         Beside::Nothing | Beside::Flood => "",
     };
-    let limits = if guests == Guests::Prepared {
-        "profiles: {default: {memory: {max: 16GiB}}}\n"
-    } else {
-        ""
-    };
-    node.write_config(&format!("check_interval: 1s\n{export}{limits}"));
+    node.write_config(&format!("check_interval: 1s\n{export}"));
     node.write("var/lib/prometheus/node-exporter/empty", "");
     let server = "influxdb: db\n\tserver 127.0.0.1\n\tport 9\n";
     node.write("etc/pve/status.cfg", server);
@@ -324,7 +308,6 @@ fn measure(count: u32, guests: Guests, beside: Beside) -> Duration {
             Guests::Calm => "calm",
             Guests::Tight => "tight",
             Guests::Fixed => "fixed",
-            Guests::Prepared => "grow",
             Guests::Unmanaged => "other",
         },
         match beside {
