@@ -159,6 +159,8 @@ fn a_save_that_has_begun_too_early_is_cancelled() {
         let socket = node.path("run/qemu-server/101.qmp");
         (0..2).all(|_| Monitor::connect_within(&socket, Duration::from_secs(1)).is_ok())
     });
+    // On a busy machine, a faster save can begin and end between two queries.
+    node.speed(1.0);
     let task = begin_snapshot(&node, "refused");
     eventually("the save runs", || save_status(&node)["status"] == "active");
     daemon.signal(Signal::SIGCONT);
