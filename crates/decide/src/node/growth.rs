@@ -85,7 +85,7 @@ pub(crate) fn short_ranges(
     memory: &NodeMemory,
     snapshot: &Snapshot,
 ) -> BTreeMap<VmId, Mib> {
-    let lends = |g: &Grant| {
+    let reclaimable = |g: &Grant| {
         let vm = snapshot.vms.get(&g.standing().vm)?;
         (g.standing().has_range && !vm.memory.balloon.is_filled_at_boot)
             .then_some(gives((vm, g.offer().least_size?)))
@@ -93,7 +93,7 @@ pub(crate) fn short_ranges(
     let mut by_priority = BTreeMap::<u32, Size>::new();
     for grant in grants {
         *by_priority.entry(grant.standing().priority).or_default() +=
-            lends(grant).unwrap_or_default();
+            reclaimable(grant).unwrap_or_default();
     }
     let short_range = |g: &Grant| {
         let vm = snapshot.vms.get(&g.standing().vm)?;
@@ -101,11 +101,11 @@ pub(crate) fn short_ranges(
         let has = (Size::from(g.measured().allocation.get()?) - configured).max(Size::ZERO);
         let mut most = has + memory.for_extra(Size::ZERO).max(Size::ZERO);
         if g.allowed().scale_up.may_borrow {
-            let lent: Size = by_priority
+            let up_to_priority: Size = by_priority
                 .range(..=g.standing().priority)
                 .map(|(_, it)| *it)
                 .sum();
-            let idle = lent - lends(g).unwrap_or_default();
+            let idle = up_to_priority - reclaimable(g).unwrap_or_default();
             let kept = memory.usual_buffer.max(memory.for_auto_ballooned());
             let free = memory.capacity - memory.configured - kept;
             most = most.max((free + idle).min(memory.growth.bound));
