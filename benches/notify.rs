@@ -39,16 +39,17 @@ fn event(n: u32, important: bool) -> Event {
         at: clock::now(),
         node: "pve1".parse().unwrap(),
         vm: None,
-        kind: match important {
-            true => EventKind::Degraded {
+        kind: if important {
+            EventKind::Degraded {
                 what,
                 why: "something does not answer".to_owned(),
-            },
-            false => EventKind::Recovered {
+            }
+        } else {
+            EventKind::Recovered {
                 what,
                 after: Duration::from_secs(1),
                 why: None,
-            },
+            }
         },
     }
 }

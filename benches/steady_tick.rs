@@ -74,9 +74,10 @@ fn main() {
     let counts: Vec<u32> = std::env::args()
         .filter_map(|word| word.parse().ok())
         .collect();
-    let counts = match counts.is_empty() {
-        true => vec![0, 100, 1000],
-        false => counts,
+    let counts = if counts.is_empty() {
+        vec![0, 100, 1000]
+    } else {
+        counts
     };
     if std::env::args().any(|word| word == "hour") {
         return counts.into_iter().for_each(watch_an_hour);

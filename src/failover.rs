@@ -277,9 +277,12 @@ fn node_size(
 /// A guest outside of high availability.
 fn guest(id: VmId, node: &NodeName, config: &VmConfig, offer: Option<&GuestOffer>) -> GuestFacts {
     let (next, configured_size) = (config.next(), offer.and_then(|offer| offer.configured_size));
-    let size_of = |config: &VmConfig| match config.is_pinned() {
-        true => config.memory,
-        false => config.configured_options().most_memory(),
+    let size_of = |config: &VmConfig| {
+        if config.is_pinned() {
+            config.memory
+        } else {
+            config.configured_options().most_memory()
+        }
     };
     let size = size_of(config).max(configured_size.unwrap_or_default());
     let next_size = match config.kind() {
@@ -297,17 +300,21 @@ fn guest(id: VmId, node: &NodeName, config: &VmConfig, offer: Option<&GuestOffer
         ),
     };
     // Windows writes to all its memory at each boot, whatever its balloon is.
-    let at_boot = |config: &VmConfig| match config.is_windows() {
-        true => config.memory,
-        false => Mib::ZERO,
+    let at_boot = |config: &VmConfig| {
+        if config.is_windows() {
+            config.memory
+        } else {
+            Mib::ZERO
+        }
     };
     GuestFacts {
         kind: config.kind(),
         next_size: next_size.max(at_boot(next)),
         starts_reduced: size_of(next) < next_size.min(least.unwrap_or(next_size)),
-        boot: match next.is_windows() || next.is_pinned() {
-            true => Boot::Sudden(next.memory),
-            false => Boot::Gradual,
+        boot: if next.is_windows() || next.is_pinned() {
+            Boot::Sudden(next.memory)
+        } else {
+            Boot::Gradual
         },
         least_cpus,
         scheduled: Usage {

@@ -4,7 +4,6 @@
 //! `benches/policy_scores` prints the numbers, and `tests/suites/decisions/policy_scores` checks the goals.
 
 #![allow(
-    missing_docs,
     clippy::unwrap_used,
     clippy::expect_used,
     reason = "only tests and benchmarks use this library"

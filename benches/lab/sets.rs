@@ -50,12 +50,13 @@ const CALM: (&str, usize) = ("servers-60s/server-1-7.csv", 5 * 1440 + 2);
 pub fn folder() -> Result<PathBuf, String> {
     let beside = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/traces");
     let folder = std::env::var_os("VM_AUTOSCALE_TRACES").map_or_else(beside, PathBuf::from);
-    match folder.is_dir() {
-        true => Ok(folder),
-        false => Err(format!(
+    if folder.is_dir() {
+        Ok(folder)
+    } else {
+        Err(format!(
             "the public traces are not in {}: name their folder in VM_AUTOSCALE_TRACES",
             folder.display()
-        )),
+        ))
     }
 }
 

@@ -39,9 +39,10 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         )
     };
     let shown = show(format, &changes, || changes.iter().map(line).collect());
-    match changes.iter().all(|done| done.outcome == Outcome::Applied) {
-        true => Ok(shown),
-        false => Ok(Exit::Failed),
+    if changes.iter().all(|done| done.outcome == Outcome::Applied) {
+        Ok(shown)
+    } else {
+        Ok(Exit::Failed)
     }
 }
 

@@ -314,9 +314,10 @@ fn usable(
         }
     };
     // One report is the source of both the text and the JSON output.
-    let result = match loaded.warnings.is_empty() {
-        true => CheckResult::Valid,
-        false => CheckResult::Warnings,
+    let result = if loaded.warnings.is_empty() {
+        CheckResult::Valid
+    } else {
+        CheckResult::Warnings
     };
     let mut report = ConfigReport {
         file,

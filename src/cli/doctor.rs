@@ -67,10 +67,12 @@ fn text(report: &DoctorReport, node: &NodeName, shows_all: bool) -> String {
     if !text.is_empty() {
         text.insert_str(0, &format!("Node {node}\n"));
     }
-    text += &match shows_all {
-        true if report.vms.len() <= IN_DETAIL => report.vms.iter().map(in_detail).collect(),
-        true => guests_with_findings(&report.vms) + &other_guests(&report.vms),
-        false => guests_with_findings(&report.vms),
+    text += &if !shows_all {
+        guests_with_findings(&report.vms)
+    } else if report.vms.len() <= IN_DETAIL {
+        report.vms.iter().map(in_detail).collect()
+    } else {
+        guests_with_findings(&report.vms) + &other_guests(&report.vms)
     };
 
     let Summary { pass, warn, fail } = report.summary;
@@ -220,10 +222,11 @@ fn offers(vms: &[VmFindings]) -> String {
         }
     }
     let offers: String = by_gain.into_iter().map(offer).collect();
-    match offers.is_empty() {
-        true => offers,
-        false => format!(
+    if offers.is_empty() {
+        offers
+    } else {
+        format!(
             "\nOptional: not needed for the current limits, and takes one power cycle\n{offers}"
-        ),
+        )
     }
 }

@@ -24,9 +24,10 @@ const AT_WORK: Duration = Duration::from_secs(15);
 /// # Errors
 /// /etc/pve hangs. The error is a sentence for the user.
 pub(super) fn check_answers(layout: &Layout) -> Result<(), String> {
-    match answers_within(layout, WITHIN) {
-        true => Ok(()),
-        false => Err(no_answer(&layout.pve(), WITHIN)),
+    if answers_within(layout, WITHIN) {
+        Ok(())
+    } else {
+        Err(no_answer(&layout.pve(), WITHIN))
     }
 }
 

@@ -64,11 +64,10 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     let changes = changes.as_deref().ok();
     let explanation = events::VmWithChanges::new(vm, changes);
     let shown = show(format, &explanation, || {
-        let more = match args.rule {
-            true => rules(vm),
-            false => {
-                format!("More: `vm-autoscale explain {id} --rule`, `vm-autoscale history {id}`\n")
-            }
+        let more = if args.rule {
+            rules(vm)
+        } else {
+            format!("More: `vm-autoscale explain {id} --rule`, `vm-autoscale history {id}`\n")
         };
         let configured = has_etc_pve.then(|| configured_options(layout, vm));
         text_with(
@@ -229,9 +228,10 @@ fn text_with(
     all.sort_by_key(|(at, ..)| *at);
     for (at, node, sentence) in all {
         let ago = span(now.since(at)) + " ago";
-        lines.push(match *node == vm.node {
-            true => format!("{ago:<11}  {sentence}"),
-            false => format!("{ago:<11}  on {node}: {sentence}"),
+        lines.push(if *node == vm.node {
+            format!("{ago:<11}  {sentence}")
+        } else {
+            format!("{ago:<11}  on {node}: {sentence}")
         });
     }
     let height = |lines: &[String]| wrapped(&lines.join("\n"), SCREEN.0).lines().count();

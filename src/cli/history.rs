@@ -216,9 +216,10 @@ fn text(events: &[Event], with_nodes: bool) -> String {
     let names = events.iter().map(|event| event.node.as_str().len());
     let width = names.max().unwrap_or(0);
     let line = |event: &Event| {
-        let node = match with_nodes {
-            true => format!("{:<width$}  ", event.node.as_str()),
-            false => String::new(),
+        let node = if with_nodes {
+            format!("{:<width$}  ", event.node.as_str())
+        } else {
+            String::new()
         };
         format!("{}  {node}{:<7}  {event}\n", event.at, event.severity())
     };

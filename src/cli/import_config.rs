@@ -157,11 +157,10 @@ fn text(report: &ImportReport<'_>, import: &Import) -> String {
     text += &format!("\n{}: {}.\n", report.old.display(), counts(report.lines));
     for path in &report.secrets {
         let path = path.display();
-        text += &match report.secrets_written {
-            true => format!("Wrote {path}, mode 0600.\n"),
-            false => {
-                format!("{path} (mode 0600) is not written yet: use --output or --secrets.\n")
-            }
+        text += &if report.secrets_written {
+            format!("Wrote {path}, mode 0600.\n")
+        } else {
+            format!("{path} (mode 0600) is not written yet: use --output or --secrets.\n")
         };
     }
     if import.in_doubt {

@@ -116,9 +116,10 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     {
         return Err(why.into());
     }
-    let uncovered = match vm.is_some() || args.selection.is_whole_node() {
-        true => Vec::new(),
-        false => keep_selected(&mut ledger, args, layout)?,
+    let uncovered = if vm.is_some() || args.selection.is_whole_node() {
+        Vec::new()
+    } else {
+        keep_selected(&mut ledger, args, layout)?
     };
     uncovered.iter().for_each(print_stderr);
     if let Some(key) = args.by {
@@ -143,9 +144,10 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
             text::bill(&ledger, args.by, vm.is_some()) + &text::hints(&events)
         })
     };
-    Ok(match uncovered.is_empty() {
-        true => shown.or_attention(ledger.has_lost_time()),
-        false => Exit::Failed,
+    Ok(if uncovered.is_empty() {
+        shown.or_attention(ledger.has_lost_time())
+    } else {
+        Exit::Failed
     })
 }
 

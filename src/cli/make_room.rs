@@ -106,12 +106,13 @@ fn text(MakeRoomResult { held, lacks }: &MakeRoomResult, state: &State) -> Strin
     let purpose = held
         .vmid
         .map_or("the next start".to_owned(), |vm| format!("guest {vm}"));
-    let (place, node) = match other_nodes::is_relayed() {
-        true => (
+    let (place, node) = if other_nodes::is_relayed() {
+        (
             format!(" on {}", state.node),
             format!("Node {}", state.node),
-        ),
-        false => (String::new(), "The node".to_owned()),
+        )
+    } else {
+        (String::new(), "The node".to_owned())
     };
     if *lacks == Mib::ZERO {
         return format!("{memory} are free{place} for {purpose}, and held for {left}.\n");

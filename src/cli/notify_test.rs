@@ -52,12 +52,13 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         .map(|(channel, answer)| ChannelResult { channel, answer })
         .collect();
     let shown = show(format, &tested, || tested.iter().map(line).collect());
-    match tested
+    if tested
         .iter()
         .all(|test| test.answer == SendResult::Delivered)
     {
-        true => Ok(shown),
-        false => Ok(Exit::Failed),
+        Ok(shown)
+    } else {
+        Ok(Exit::Failed)
     }
 }
 

@@ -75,12 +75,13 @@ fn below_their_size(layout: &Layout) -> String {
         ))
     };
     let lines: String = guests.iter().filter_map(line).collect();
-    match lines.is_empty() {
-        true => lines,
-        false => format!(
+    if lines.is_empty() {
+        lines
+    } else {
+        format!(
             "Each of these guests still gets its configured size back when it needs it, and growth leaves first:\n{lines}\
              `vm-autoscale release VMID` restores the configured size, also during a pause.\n"
-        ),
+        )
     }
 }
 
@@ -100,9 +101,10 @@ fn text(resumed: &Resumed, scope: PauseScope) -> String {
         PauseScope::Cluster => "the cluster",
         PauseScope::Node => "this node",
     };
-    let mut text = match resumed.was_paused {
-        true => format!("{what} is resumed\n"),
-        false => format!("{what} was not paused\n"),
+    let mut text = if resumed.was_paused {
+        format!("{what} is resumed\n")
+    } else {
+        format!("{what} was not paused\n")
     };
     // A node can be paused twice: by itself and with its cluster.
     if let Some(pause) = &resumed.still {
@@ -113,16 +115,18 @@ fn text(resumed: &Resumed, scope: PauseScope) -> String {
 }
 
 fn scope(cluster: bool) -> PauseScope {
-    match cluster {
-        true => PauseScope::Cluster,
-        false => PauseScope::Node,
+    if cluster {
+        PauseScope::Cluster
+    } else {
+        PauseScope::Node
     }
 }
 
 /// The name of the paused scope, and the command that ends the pause.
 fn names(pause: &Pause) -> (&'static str, &'static str) {
-    match pause.cluster {
-        true => ("the whole cluster", "vm-autoscale resume --cluster"),
-        false => ("this node", "vm-autoscale resume"),
+    if pause.cluster {
+        ("the whole cluster", "vm-autoscale resume --cluster")
+    } else {
+        ("this node", "vm-autoscale resume")
     }
 }

@@ -85,9 +85,10 @@ pub(super) struct PreparedGuests {
 }
 
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> CommandResult {
-    let selected = match args.undo {
-        true => args.selection.resolve(layout)?,
-        false => args.selection.resolve_for_change(layout)?,
+    let selected = if args.undo {
+        args.selection.resolve(layout)?
+    } else {
+        args.selection.resolve_for_change(layout)?
     };
     let mut failures = selected.not_here();
     let _log = args.offline.then(|| logging::to_journal(layout));
@@ -113,9 +114,10 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     let shown = show(format, &result, || {
         text::of_many(args, &selected.here, &result)
     });
-    Ok(match result.failures.is_empty() {
-        true => shown.or_attention(result.guests.iter().any(|it| needs_attention(args, it))),
-        false => Exit::Failed,
+    Ok(if result.failures.is_empty() {
+        shown.or_attention(result.guests.iter().any(|it| needs_attention(args, it)))
+    } else {
+        Exit::Failed
     })
 }
 
@@ -127,29 +129,28 @@ fn prepare(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<Prepar
         only_needed: args.selection.single().is_none() && !args.undo,
         limits: Default::default(),
     };
-    match args.writes() {
-        true if args.offline => Ok(block_on(offline::prepare(
-            &NodeLock::take(layout)?,
-            layout,
-            order,
-            args.undo,
-        ))??),
-        true => {
-            let path = format!("guests/{}/{}/prepare", guest.kind.key(), guest.id);
-            let fields = json!({ "undo": args.undo, "deflate_on_oom": order.deflate_on_oom, "only_needed": order.only_needed });
-            agent::send_command(layout, Method::POST, &path, fields)
-        }
+    if !args.writes() {
         // Showing the settings needs no agent.
-        false => Ok(block_on(offline::show_preparation(layout, order))??),
+        return Ok(block_on(offline::show_preparation(layout, order))??);
     }
+    if args.offline {
+        let lock = NodeLock::take(layout)?;
+        return Ok(block_on(offline::prepare(
+            &lock, layout, order, args.undo,
+        ))??);
+    }
+    let path = format!("guests/{}/{}/prepare", guest.kind.key(), guest.id);
+    let fields = json!({ "undo": args.undo, "deflate_on_oom": order.deflate_on_oom, "only_needed": order.only_needed });
+    agent::send_command(layout, Method::POST, &path, fields)
 }
 
 fn needs_attention(args: &Args, prepared: &Prepared) -> bool {
     let waits = !prepared.pending.is_empty();
-    let is_unfinished = match args.writes() {
+    let is_unfinished = if args.writes() {
         // Scripts learn from the exit code whether their VM needs a power cycle.
-        true => waits && !args.undo && args.selection.single().is_some(),
-        false => waits || prepared.has_changes(),
+        waits && !args.undo && args.selection.single().is_some()
+    } else {
+        waits || prepared.has_changes()
     };
     is_unfinished
         || !prepared.warnings.is_empty()

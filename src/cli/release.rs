@@ -116,9 +116,10 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     let lock = args.offline.then(|| NodeLock::take(layout)).transpose()?;
     let offline = lock.as_ref();
     let Some(vm) = args.single() else {
-        return match args.cancel {
-            true => cancel_many(args, layout, format),
-            false => release_many(args, offline, layout, format),
+        return if args.cancel {
+            cancel_many(args, layout, format)
+        } else {
+            release_many(args, offline, layout, format)
         };
     };
     let kind = match offline {
@@ -279,9 +280,10 @@ fn release_many(
     // The other agents work meanwhile, and a slow release here does not delay them.
     guests.sort_by_key(|(.., owner)| *owner == node);
     if guests.is_empty() && args.selection.all {
-        let place = match args.cluster {
-            true => "the cluster",
-            false => "this node",
+        let place = if args.cluster {
+            "the cluster"
+        } else {
+            "this node"
         };
         let text = format!("no VM of {place} is managed, and no agent has changed one\n");
         let is_restored = restore_khugepaged(layout, format);
@@ -290,11 +292,10 @@ fn release_many(
 
     for (vm, kind, owner) in guests {
         // Only a guest's own node releases it, so a guest of another node needs a request.
-        let result = match owner == node {
-            true => release(vm, kind, args, offline, layout),
-            false => {
-                request_remote_release(vm, kind, args.force, offline, layout).map(Progress::Ended)
-            }
+        let result = if owner == node {
+            release(vm, kind, args, offline, layout)
+        } else {
+            request_remote_release(vm, kind, args.force, offline, layout).map(Progress::Ended)
         };
         match result {
             Ok(Progress::LacksMemory) => {

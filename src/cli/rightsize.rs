@@ -87,9 +87,10 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         failures: selected.not_here(),
     };
     let _log = args.offline.then(|| logging::to_journal(layout));
-    let needs = match args.undo {
-        true => None,
-        false => Some(report::assess(&Default::default(), layout, &selected)?),
+    let needs = if args.undo {
+        None
+    } else {
+        Some(report::assess(&Default::default(), layout, &selected)?)
     };
 
     let progress = Progress::new(selected.here.len(), "guest");
@@ -122,13 +123,17 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     result.failures.iter().for_each(print_stderr);
     let notes = needs.map(|report| report.notes).unwrap_or_default();
     let shown = show(format, &result, || text::text(args, &result, &notes));
-    let needs_attention = |RightsizedGuest { set, .. }: &RightsizedGuest| match args.undo {
-        true => !set.left_out.is_empty(),
-        false => !args.yes && set.changes().next().is_some(),
+    let needs_attention = |RightsizedGuest { set, .. }: &RightsizedGuest| {
+        if args.undo {
+            !set.left_out.is_empty()
+        } else {
+            !args.yes && set.changes().next().is_some()
+        }
     };
-    Ok(match result.failures.is_empty() {
-        true => shown.or_attention(result.guests.iter().any(needs_attention)),
-        false => Exit::Failed,
+    Ok(if result.failures.is_empty() {
+        shown.or_attention(result.guests.iter().any(needs_attention))
+    } else {
+        Exit::Failed
     })
 }
 
@@ -242,9 +247,10 @@ fn undo(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<SizesSet,
     if shown.changes().next().is_none() {
         return Ok(shown);
     }
-    match args.offline {
-        true => here(layout, guest.id, command(false)),
-        false => agent::send_command(layout, Method::DELETE, &path(guest), json!({})),
+    if args.offline {
+        here(layout, guest.id, command(false))
+    } else {
+        agent::send_command(layout, Method::DELETE, &path(guest), json!({}))
     }
 }
 

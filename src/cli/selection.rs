@@ -130,9 +130,10 @@ impl Selection {
     fn read(&self, layout: &Layout) -> Result<Selected, Failure> {
         let (this_node, list) = (node_name(layout)?, VmList::read(layout)?);
         let by_pool = self.patterns().any(|p| matches!(p, VmPattern::Pool(_)));
-        let datacenter = match by_pool {
-            true => Datacenter::read(layout)?,
-            false => Datacenter::default(),
+        let datacenter = if by_pool {
+            Datacenter::read(layout)?
+        } else {
+            Datacenter::default()
         };
         let by_config =
             (self.patterns()).any(|p| matches!(p, VmPattern::Name(_) | VmPattern::Tag(_)));
@@ -156,9 +157,10 @@ impl Selection {
             let candidate = datacenter.candidate(id, &config);
             if by_place || self.patterns().any(|p| p.matches(&candidate)) {
                 selected.unmatched.retain(|p| !p.matches(&candidate));
-                let guests = match is_here {
-                    true => &mut selected.here,
-                    false => &mut selected.elsewhere,
+                let guests = if is_here {
+                    &mut selected.here
+                } else {
+                    &mut selected.elsewhere
                 };
                 guests.push(SelectedGuest {
                     id,

@@ -38,9 +38,10 @@ pub(super) fn run(is_confirmed: bool, layout: &Layout, format: OutputFormat) -> 
 
 /// `worst` is `None` for the preview, which has no steps.
 fn text(report: &SelfTestReport, worst: Option<StepResult>) -> String {
-    let kvm = match report.kvm {
-        true => "with KVM",
-        false => "in slow emulation, because the node has no /dev/kvm",
+    let kvm = if report.kvm {
+        "with KVM"
+    } else {
+        "in slow emulation, because the node has no /dev/kvm"
     };
     let summary = match worst {
         Some(StepResult::Pass) => "passed",

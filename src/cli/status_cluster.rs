@@ -52,9 +52,10 @@ fn screen(overview: &Overview, width: usize) -> String {
         );
     }
     if let Some(pause) = &overview.pause {
-        let ago = match pause.is_in_doubt() {
-            true => String::new(),
-            false => format!(" {} ago", span(overview.at.since(pause.since))),
+        let ago = if pause.is_in_doubt() {
+            String::new()
+        } else {
+            format!(" {} ago", span(overview.at.since(pause.since)))
         };
         let line = format!("{} paused the cluster{ago}: {}", pause.by, pause.reason);
         // A pause can have no reason.

@@ -126,9 +126,10 @@ fn as_expected(changes: &[Change], expect: &[ExpectedChange]) -> Result<(), ApiP
         return Ok(());
     }
     let words: Vec<String> = changes.iter().map(Change::to_string).collect();
-    let now_is = match words.is_empty() {
-        true => "nothing is recommended any more".to_owned(),
-        false => format!("the recommendation is now {}", words.join(", ")),
+    let now_is = if words.is_empty() {
+        "nothing is recommended any more".to_owned()
+    } else {
+        format!("the recommendation is now {}", words.join(", "))
     };
     Err(ApiProblem {
         data: Some(json!({ "recommended": now })),

@@ -51,9 +51,10 @@ pub(crate) fn reload(daemon: &mut dyn Daemon, request: Option<Request>) {
             Err(why) => Err(ApiProblem::new(ProblemCode::Failed, why)),
         };
         let Some(request) = request else { return };
-        match daemon.queue().needs_decision {
-            true => queue::finish_after_decision(daemon, request, result, |_, _| true),
-            false => queue::finish(daemon, request, result),
+        if daemon.queue().needs_decision {
+            queue::finish_after_decision(daemon, request, result, |_, _| true)
+        } else {
+            queue::finish(daemon, request, result)
         }
     });
 }

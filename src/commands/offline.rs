@@ -362,15 +362,17 @@ pub(crate) async fn prepare(
     is_undo: bool,
 ) -> Result<Prepared, OfflineError> {
     // The undo also works with a faulty configuration.
-    let settings = match is_undo {
-        true => Settings::default(),
-        false => cluster::read_active_settings::<notify::Settings>(layout)?.settings,
+    let settings = if is_undo {
+        Settings::default()
+    } else {
+        cluster::read_active_settings::<notify::Settings>(layout)?.settings
     };
     let context = context(layout, settings)?;
     let about = vm_ref(&context.executor, order.vm).await;
-    let prepared = match is_undo {
-        true => prepare::undo(&context, order.vm, true).await,
-        false => prepare::prepare(&context, order, false).await,
+    let prepared = if is_undo {
+        prepare::undo(&context, order.vm, true).await
+    } else {
+        prepare::prepare(&context, order, false).await
     };
     let answer = (prepared.clone()).map(|prepared| CommandResult::Prepared(prepared.into()));
     let order = Command::Prepare {

@@ -24,9 +24,10 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: PrepareOrd
     }
     let context = daemon.context();
     let work = async move {
-        let prepared = match is_undo {
-            true => undo(&context, vm, is_root).await,
-            false => prepare(&context, order, dry_run).await,
+        let prepared = if is_undo {
+            undo(&context, vm, is_root).await
+        } else {
+            prepare(&context, order, dry_run).await
         };
         prepared.map(|prepared| CommandResult::Prepared(prepared.into()))
     };
@@ -170,8 +171,9 @@ pub(super) fn detail(prepared: &Prepared) -> String {
         VirtioMemChange::Removed => "took the virtio-mem device out of args".to_owned(),
     });
     let parts = [set, device, deflation, undone];
-    match prepared.done {
-        true => parts.into_iter().flatten().collect::<Vec<_>>().join("; "),
-        false => NOTHING_TO_SET.to_owned(),
+    if prepared.done {
+        parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
+    } else {
+        NOTHING_TO_SET.to_owned()
     }
 }

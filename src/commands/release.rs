@@ -168,9 +168,10 @@ async fn run_attempt(
     // If these checks cannot read the guest, the request is stored all the same.
     match attempt::absence_reason(&context, at.kind, vm).await {
         Ok(Some(why)) => {
-            let to = match attempt.is_first {
-                true => None,
-                false => requests::hand_over(layout, vm, &attempt.request).await,
+            let to = if attempt.is_first {
+                None
+            } else {
+                requests::hand_over(layout, vm, &attempt.request).await
             };
             return Ok(to.map_or(AttemptEnd::NotHere(why), AttemptEnd::HandedOver));
         }

@@ -120,9 +120,10 @@ async fn carry_out(context: &Context, vm: VmId, command: &Command) -> Result<Siz
 pub(super) fn detail(set: &SizesSet) -> String {
     let changes = set.changes().map(|(resource, change)| {
         let [from, to] = [change.from, change.to].map(|size| resource.amount(size));
-        match change.pending {
-            true => format!("{resource} {from} → {to} at the next power cycle"),
-            false => format!("{resource} {from} → {to}"),
+        if change.pending {
+            format!("{resource} {from} → {to} at the next power cycle")
+        } else {
+            format!("{resource} {from} → {to}")
         }
     });
     let left_out = set.left_out.iter();

@@ -119,9 +119,12 @@ impl WeeklySummary {
             .last_weekly(clock::now(), &config.settings.zone);
         let open = appointed.filter(|appointed| worker.settled != Some(*appointed));
         let starved = count_starved(report.as_deref());
-        let is_old = |(at, before): (Instant, usize)| match before == starved {
-            true => at.elapsed() >= SHARE_EVERY,
-            false => at.elapsed() >= SHARE_NEWS_AFTER,
+        let is_old = |(at, before): (Instant, usize)| {
+            if before == starved {
+                at.elapsed() >= SHARE_EVERY
+            } else {
+                at.elapsed() >= SHARE_NEWS_AFTER
+            }
         };
         let shares = has_figures && worker.shared.is_none_or(is_old);
         let work = Work {

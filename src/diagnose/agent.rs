@@ -16,25 +16,25 @@ pub(crate) fn inactivity_reason(state: &State, now: Moment) -> Option<String> {
              `journalctl -u vm-autoscale` shows why it stopped."
         ));
     }
-    state.is_old(now).then(|| match state.at > now {
-        true => {
-            "The agent has decided nothing since the clock was set back; if this continues, the agent is stuck \
+    state.is_old(now).then(|| if state.at > now {
+"The agent has decided nothing since the clock was set back; if this continues, the agent is stuck \
                  (`systemctl restart vm-autoscale`)."
                 .to_owned()
-        }
-        false => format!(
+} else {
+format!(
             "The agent hangs: it has decided nothing for {age} (`systemctl restart vm-autoscale`)."
-        ),
-    })
+        )
+})
 }
 
 /// The pause, and the releases that are not finished: the agent does not change these VMs.
 pub(crate) fn holds(state: &State, now: Moment) -> Vec<Finding> {
     let mut lines = Vec::new();
     if let Some(pause) = &state.pause {
-        let ago = match pause.is_in_doubt() {
-            true => String::new(),
-            false => format!(" {} ago", span(now.since(pause.since))),
+        let ago = if pause.is_in_doubt() {
+            String::new()
+        } else {
+            format!(" {} ago", span(now.since(pause.since)))
         };
         let line = format!("Paused by {}{ago}: {}", pause.by, pause.reason);
         lines.push(Finding::new(
@@ -115,9 +115,10 @@ pub(super) fn check_agent(
             (Some(vm), None) => format!("{kind} {vm}: "),
             _ => String::new(),
         };
-        let how = match problem.comes_and_goes {
-            true => "comes and goes for",
-            false => "for",
+        let how = if problem.comes_and_goes {
+            "comes and goes for"
+        } else {
+            "for"
         };
         let since = span(now.since(problem.since));
         let why = &problem.why;

@@ -145,12 +145,11 @@ impl Guest<'_> {
             Ok(Some(mut facts)) => {
                 facts.accept(text, clock::now());
                 let own = &facts.baseline.own;
-                match is_managed {
-                    true => {
-                        notes.extend(copy(sources, vm, config, own).map(|copy| copy.finding(runs)))
-                    }
+                if is_managed {
+                    notes.extend(copy(sources, vm, config, own).map(|copy| copy.finding(runs)))
+                } else {
                     // The next power cycle applies pending values, so the comparison includes them.
-                    false => attention.extend(abandoned_warning(vm, runs, config.next(), own)),
+                    attention.extend(abandoned_warning(vm, runs, config.next(), own))
                 }
             }
             // The configured options are unknown, but the VM can be a clone with sizes that an agent set.
@@ -199,9 +198,10 @@ async fn is_running(layout: &Layout, vm: VmId, kind: GuestKind) -> bool {
 /// The commands that restore the configured options of `vm`. The second one, `line`, could take memory that a running guest
 /// needs; `release` checks the need.
 fn remedy(vm: VmId, runs: bool, line: &str) -> String {
-    match runs {
-        true => format!("`vm-autoscale release {vm}`"),
-        false => format!("`vm-autoscale release {vm}` or `{line}`"),
+    if runs {
+        format!("`vm-autoscale release {vm}`")
+    } else {
+        format!("`vm-autoscale release {vm}` or `{line}`")
     }
 }
 

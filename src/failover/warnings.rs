@@ -43,10 +43,12 @@ impl Warnings {
     ) {
         let follow = |node: &NodeFacts| {
             let has_stopped = node.agent == Err(AgentObstacle::Stopped) && node.name != *here;
-            let (presence, quiet) = match node.online {
-                false => (Presence::Offline, REBOOT),
-                true if node.in_maintenance || has_stopped => (Presence::Leaving, REBOOT),
-                true => (Presence::Here, SETTLES),
+            let (presence, quiet) = if !node.online {
+                (Presence::Offline, REBOOT)
+            } else if node.in_maintenance || has_stopped {
+                (Presence::Leaving, REBOOT)
+            } else {
+                (Presence::Here, SETTLES)
             };
             let until = match self.nodes.get(&node.name) {
                 Some(&(before, until)) if before == presence => until,
@@ -80,9 +82,10 @@ impl Warnings {
             let problem = Problem::Failover(risk);
             let kept = before.remove(&problem).filter(|_| is_reported(&problem));
             let is_unknown = answer.nodes.iter().any(|it| it.ha.has_risk(risk).is_none());
-            let warning = match is_quiet || (has_offline && risk == FailoverRisk::Quorum) {
-                true => kept,
-                false => answer.warning(risk).or(kept.filter(|_| is_unknown)),
+            let warning = if is_quiet || (has_offline && risk == FailoverRisk::Quorum) {
+                kept
+            } else {
+                answer.warning(risk).or(kept.filter(|_| is_unknown))
             };
             self.open.extend(warning.map(|why| (problem, why)));
         }

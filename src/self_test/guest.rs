@@ -74,9 +74,10 @@ fn set_up() -> Result<()> {
     let mut modules = Vec::from_iter(fs::read_dir(MODULES)?.flatten().map(|entry| entry.path()));
     modules.sort();
     for module in modules {
-        let flags = match module.extension() == Some("ko".as_ref()) {
-            true => ModuleInitFlags::empty(),
-            false => COMPRESSED,
+        let flags = if module.extension() == Some("ko".as_ref()) {
+            ModuleInitFlags::empty()
+        } else {
+            COMPRESSED
         };
         finit_module(File::open(&module)?, c"", flags)
             .with_context(|| format!("cannot load {}", module.display()))?;

@@ -357,9 +357,12 @@ fn judge_balloon(speed: u64, freed: Mib) -> (StepResult, String) {
 /// Replaces the name of the node, which errors of Proxmox VE can have. Many nodes are named `pve`.
 fn without_name(text: &str, node: &NodeName) -> String {
     let ends_word = |letter: char| !letter.is_alphanumeric() && letter != '-';
-    let replace = |word: &str| match word.trim_end_matches(ends_word) == node.as_str() {
-        true => word.replace(node.as_str(), "NODE"),
-        false => word.to_owned(),
+    let replace = |word: &str| {
+        if word.trim_end_matches(ends_word) == node.as_str() {
+            word.replace(node.as_str(), "NODE")
+        } else {
+            word.to_owned()
+        }
     };
     let text: String = text.split_inclusive(ends_word).map(replace).collect();
     text.replace("/etc/NODE", "/etc/pve")

@@ -123,9 +123,10 @@ async fn play_cluster(nodes: u32, with_page: bool) -> Result<()> {
 
 /// Runs the user's shell on the node pve1 under `root`, and its web page.
 async fn visit(root: &Path, welcome: &str, with_page: bool) -> Result<()> {
-    let _web = match with_page {
-        true => Some(page::serve(root).await?),
-        false => None,
+    let _web = if with_page {
+        Some(page::serve(root).await?)
+    } else {
+        None
     };
     let mut shell = bash(root)?;
     if interactive(&mut shell, root)? {

@@ -54,9 +54,10 @@ impl Screen {
             // flickers.
             anstream::print!("\x1b[{}F", self.drawn);
         }
-        let text = match self.moves {
-            true => picture.replace('\n', "\x1b[K\n") + "\x1b[J",
-            false => picture.to_owned(),
+        let text = if self.moves {
+            picture.replace('\n', "\x1b[K\n") + "\x1b[J"
+        } else {
+            picture.to_owned()
         };
         anstream::print!("{text}");
         // The reader may have closed the pipe; the end of the demo reports that.

@@ -30,9 +30,10 @@ impl Files {
     }
 
     fn check_quorum(&self) -> Result<(), FilesError> {
-        match self.lacks_quorum {
-            true => Err(FilesError::NoQuorum),
-            false => Ok(()),
+        if self.lacks_quorum {
+            Err(FilesError::NoQuorum)
+        } else {
+            Ok(())
         }
     }
 }

@@ -198,9 +198,10 @@ async fn read_memory(layout: &Layout, vm: VmId) -> Result<MemoryReading, Outcome
         Some((total, updated)) => Ok(MemoryReading {
             in_qemu,
             // The total of Windows includes the balloon (virtio-win: Balloon/app/memstat.cpp).
-            online: match total + inflated > in_qemu {
-                true => total,
-                false => total + inflated,
+            online: if total + inflated > in_qemu {
+                total
+            } else {
+                total + inflated
             },
             inflated,
             updated,

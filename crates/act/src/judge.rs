@@ -140,9 +140,10 @@ pub(super) fn check_direction(
     let is_beyond = (position.value() - to) * (to - from).signum() > tolerance(change);
     // The check of the guest needs the exact size of the new DIMMs.
     let has_other_dimms = change.method == Method::Dimm && position != change.from;
-    match is_beyond || has_other_dimms {
-        true => Err(OutcomeCause::MovedMeanwhile(position)),
-        false => Ok(()),
+    if is_beyond || has_other_dimms {
+        Err(OutcomeCause::MovedMeanwhile(position))
+    } else {
+        Ok(())
     }
 }
 

@@ -49,10 +49,11 @@ pub(super) fn options(change: &Change, config: &VmConfig) -> Vec<(&'static str, 
         }
         (Method::Cpulimit, Amount::Cpu(to)) => {
             let vcpus = Cores::whole(config.plugged_vcpus());
-            let least = match to >= vcpus {
+            let least = if to >= vcpus {
                 // Without a limit, the VM would also get all vCPUs that are plugged later.
-                true => vcpus + QEMU_THREADS,
-                false => Cores::ZERO,
+                vcpus + QEMU_THREADS
+            } else {
+                Cores::ZERO
             };
             vec![("cpulimit", exact_cpu_limit(to.max(least)))]
         }
@@ -83,9 +84,12 @@ pub(super) fn check_next_start(change: &Change, config: &VmConfig) -> Result<(),
 /// Whether `to` covers all vCPUs that QEMU can use, now and after a power cycle. With CPU hot-plug these can be more than
 /// configured.
 fn is_all(to: Cores, config: &VmConfig) -> bool {
-    let vcpus = |config: &VmConfig| match config.hotplug.contains(&Hotplug::Cpu) {
-        true => config.max_vcpus(),
-        false => config.plugged_vcpus(),
+    let vcpus = |config: &VmConfig| {
+        if config.hotplug.contains(&Hotplug::Cpu) {
+            config.max_vcpus()
+        } else {
+            config.plugged_vcpus()
+        }
     };
     to >= Cores::whole(vcpus(config).max(vcpus(config.next())))
 }

@@ -86,11 +86,12 @@ impl Qemu {
         let mut options = methods::options(change, config);
         if change.method == Method::Dimm && self.has_needless_balloon(change.vm, config).await? {
             let delete = ("delete", "balloon".to_owned());
-            match change.grows() {
+            if change.grows() {
                 // Proxmox VE deletes options before it plugs DIMMs (QemuServer.pm: vmconfig_hotplug_pending).
-                true => options.push(delete),
+                options.push(delete)
+            } else {
                 // Proxmox VE refuses a `memory` below `balloon`, even if the same command deletes `balloon`.
-                false => self.setter.set(change.vm, &[delete]).await?,
+                self.setter.set(change.vm, &[delete]).await?
             }
         }
         self.setter.set(change.vm, &options).await

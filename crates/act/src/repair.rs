@@ -87,9 +87,10 @@ impl Executor {
             results.push(format!("{}: {result}", option.name()));
         }
         let config = self.config(vm).await?;
-        match left.iter().any(|option| config.is_pending(option.name())) {
-            true => Err(results.join("; ")),
-            false => Ok(results.join("; ")),
+        if left.iter().any(|option| config.is_pending(option.name())) {
+            Err(results.join("; "))
+        } else {
+            Ok(results.join("; "))
         }
     }
 

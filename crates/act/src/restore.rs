@@ -71,9 +71,10 @@ impl Executor {
             let after = self.config(vm).await?;
             // The parsed configuration has only the names of the pending options, and not their values.
             let is_pending = |name: &String| options.iter().any(|(option, _)| option == name);
-            match after != *before || after.pending.iter().any(is_pending) {
-                true => Ok(()),
-                false => Err(OutcomeCause::NoEffect(before.kind())),
+            if after != *before || after.pending.iter().any(is_pending) {
+                Ok(())
+            } else {
+                Err(OutcomeCause::NoEffect(before.kind()))
             }
         };
         slot.hold_during(work).await

@@ -198,9 +198,10 @@ impl Setter {
                     None => std::future::pending().await,
                 }
             };
-            match retries {
-                true => self.qm.set_until(vm, &with_digest, stop).await,
-                false => self.qm.set_once(vm, &with_digest, stop).await,
+            if retries {
+                self.qm.set_until(vm, &with_digest, stop).await
+            } else {
+                self.qm.set_once(vm, &with_digest, stop).await
             }
         };
         let set = match self.run(vm, options, command).await {

@@ -187,9 +187,10 @@ impl Call {
     /// # Errors
     /// The caller may see only the present guest, and the agent does not manage it.
     pub(crate) async fn only_guest(&self, vm: VmId) -> Result<Option<Guest>, ApiProblem> {
-        match self.audits_node().await? {
-            true => Ok(None),
-            false => self.shared.present_guest(vm).map(Some),
+        if self.audits_node().await? {
+            Ok(None)
+        } else {
+            self.shared.present_guest(vm).map(Some)
         }
     }
 
@@ -245,12 +246,13 @@ impl Call {
     ) -> Result<T, ApiProblem> {
         match report {
             Err(problem) if problem.code == ProblemCode::Failed => {
-                Err(match self.viewer().await?.sees(&Subject::Unknown) {
-                    true => problem,
-                    false => ApiProblem::new(
+                Err(if self.viewer().await?.sees(&Subject::Unknown) {
+                    problem
+                } else {
+                    ApiProblem::new(
                         problem.code,
                         format!("the report failed; the reason is {}", Viewer::HIDDEN),
-                    ),
+                    )
                 })
             }
             other => other,

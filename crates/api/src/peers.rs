@@ -195,9 +195,10 @@ pub(crate) async fn node_of_guest(call: &Call, vm: VmId) -> Option<NodeName> {
     let known = state.as_ref().and_then(|it| Some(it.vm(vm)?.node.clone()));
     // The state has only the guests that the settings of this node select, but it needs no /etc/pve.
     let is_silent = state.is_some_and(|state| state.agent.figures.silent.etc_pve);
-    let listed = match is_silent || known.as_ref() == Some(here) {
-        true => None,
-        false => call.shared.sources.peers.node_of(vm).await.ok().flatten(),
+    let listed = if is_silent || known.as_ref() == Some(here) {
+        None
+    } else {
+        call.shared.sources.peers.node_of(vm).await.ok().flatten()
     };
     listed.or(known).filter(|there| there != here)
 }
@@ -218,9 +219,10 @@ pub(crate) async fn pass_on(call: &Call, node: NodeName, route: &Route) -> ApiRe
     };
     let (status, body) = ask_peer(call, node, request, within).await?;
     let is_csv = status.is_success() && head.uri.path().ends_with(CSV_PATHS);
-    Ok(match is_csv {
-        true => ApiResponse::Text(CSV, String::from_utf8_lossy(&body).into_owned()),
-        false => ApiResponse::Json(status, body),
+    Ok(if is_csv {
+        ApiResponse::Text(CSV, String::from_utf8_lossy(&body).into_owned())
+    } else {
+        ApiResponse::Json(status, body)
     })
 }
 

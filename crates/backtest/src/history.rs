@@ -116,14 +116,14 @@ impl History {
             None => (today.clone(), None),
         };
         let (agent, failed) = run(setup);
-        let shrinking =
-            match setup
-                .own
-                .shrinks_always(resource, &setup.configured, &settings.ledger)
-            {
-                true => agent.clone(),
-                false => run(&setup.shrinking()).0,
-            };
+        let shrinking = if setup
+            .own
+            .shrinks_always(resource, &setup.configured, &settings.ledger)
+        {
+            agent.clone()
+        } else {
+            run(&setup.shrinking()).0
+        };
         let reach = |of: &Setup| (of.method(resource), Grid::within_limits(resource, &of.own));
         let prepared = match self
             .prepared
@@ -216,9 +216,10 @@ impl History {
         let today = setup.today(resource);
         Origin {
             configured: setup.configured,
-            size: match allowed.contains(&today) {
-                true => today,
-                false => Grid::from_settings(resource, &active.settings).fit(today),
+            size: if allowed.contains(&today) {
+                today
+            } else {
+                Grid::from_settings(resource, &active.settings).fit(today)
             },
             shrinks: !(resource == Resource::Cpu && setup.keeps_vcpus),
         }

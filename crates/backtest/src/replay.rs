@@ -303,9 +303,10 @@ impl Run<'_> {
         while decides - quiet > self.tick {
             let middle = quiet + (decides - quiet) / self.tick / 2 * self.tick;
             (self.learned, self.last_tick) = before.clone();
-            match is_quiet(&self.decide_at(middle)) {
-                true => quiet = middle,
-                false => decides = middle,
+            if is_quiet(&self.decide_at(middle)) {
+                quiet = middle
+            } else {
+                decides = middle
             }
         }
         (self.learned, self.last_tick) = before;

@@ -44,12 +44,13 @@ pub(crate) fn with_explicit_shrink(
     ledger: &LedgerSettings,
 ) -> VmSettings {
     let mut explicit = own.clone();
-    [explicit.cpu.rule.shrink, explicit.memory.rule.shrink] = Resource::ALL.map(
-        |resource| match own.shrinks_always(resource, configured, ledger) {
-            true => Shrink::Always,
-            false => Shrink::WhenNeeded,
-        },
-    );
+    [explicit.cpu.rule.shrink, explicit.memory.rule.shrink] = Resource::ALL.map(|resource| {
+        if own.shrinks_always(resource, configured, ledger) {
+            Shrink::Always
+        } else {
+            Shrink::WhenNeeded
+        }
+    });
     explicit
 }
 

@@ -75,9 +75,10 @@ impl Intent {
     }
 
     fn covers(self, value: SizeValue) -> bool {
-        match self.is_exact {
-            true => value == self.from || value == self.to,
-            false => SizeOption::is_between(value, self.from, self.to),
+        if self.is_exact {
+            value == self.from || value == self.to
+        } else {
+            SizeOption::is_between(value, self.from, self.to)
         }
     }
 }

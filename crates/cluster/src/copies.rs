@@ -215,9 +215,10 @@ impl OwnedVm {
             return Err(unknown.into());
         }
         if let Some(facts) = VmFacts::find(files, node, vm, &text)? {
-            match facts.store_if_confirmed(files, vm, &text)? {
-                true => self.facts = Some(facts),
-                false => self.edits.begin_with(facts.baseline),
+            if facts.store_if_confirmed(files, vm, &text)? {
+                self.facts = Some(facts)
+            } else {
+                self.edits.begin_with(facts.baseline)
             }
             return Ok(());
         }

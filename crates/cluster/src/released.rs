@@ -25,8 +25,9 @@ pub fn mark_released(
     is_released: bool,
 ) -> Result<(), FilesError> {
     let path = released_path(vm);
-    match is_released {
-        true => files.replace(&path, "{}\n"),
-        false => files.remove(&path).map(drop),
+    if is_released {
+        files.replace(&path, "{}\n")
+    } else {
+        files.remove(&path).map(drop)
     }
 }

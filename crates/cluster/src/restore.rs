@@ -90,9 +90,10 @@ pub fn command(kind: GuestKind, vm: VmId, steps: &[SetCommand]) -> String {
 /// Quotes `value` for a shell if needed, for example tags with `;`.
 fn quoted(value: &str) -> String {
     let plain = |b: u8| b.is_ascii_alphanumeric() || b"_-+.,=".contains(&b);
-    match value.bytes().all(plain) {
-        true => value.to_owned(),
-        false => format!("'{value}'"),
+    if value.bytes().all(plain) {
+        value.to_owned()
+    } else {
+        format!("'{value}'")
     }
 }
 
@@ -195,9 +196,10 @@ pub fn steps_of_stopped(
     then.memory = baseline.memory;
     let (mut steps, warnings) = steps(vm, &then, baseline, None);
     // Proxmox VE refuses a balloon that is larger than the memory.
-    let place = match baseline.memory > config.memory {
-        true => 0,
-        false => steps.len(),
+    let place = if baseline.memory > config.memory {
+        0
+    } else {
+        steps.len()
     };
     steps.splice(place..place, memory_step(config, baseline));
     (steps, warnings)

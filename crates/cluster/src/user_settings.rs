@@ -53,9 +53,10 @@ pub fn change_user_settings<E: From<Denied>>(
 ) -> Result<UserSettings, E> {
     let config = VmConfig::parse(&read_config_text(files, node, vm)?);
     let before = read(files, vm).map_err(Denied::from)?;
-    let mut settings = match before.identity().can_be(config.identity()) {
-        true => before.clone(),
-        false => UserSettings::default(),
+    let mut settings = if before.identity().can_be(config.identity()) {
+        before.clone()
+    } else {
+        UserSettings::default()
     };
     (settings.uuid, settings.uid) = (config.uuid, config.uid);
     change(&mut settings)?;

@@ -151,9 +151,10 @@ pub(super) fn report(conflicts: &[Conflict], owner: &str, may_fit: bool, report:
         .filter_map(|c| c.locate_fault(owner, report))
     {
         let hint = "this section is valid only with another profile: add the key \"profile\"";
-        match may_fit {
-            true => report.warn(place, path, message, Some(hint)),
-            false => report.fault(place, path, message, None),
+        if may_fit {
+            report.warn(place, path, message, Some(hint))
+        } else {
+            report.fault(place, path, message, None)
         }
     }
 }

@@ -21,9 +21,10 @@ impl Scalar for Word {
     }
 
     fn read(text: &str) -> Result<Self, Option<String>> {
-        match text.contains('\0') {
-            true => Err(None),
-            false => Ok(Self(text.to_owned())),
+        if text.contains('\0') {
+            Err(None)
+        } else {
+            Ok(Self(text.to_owned()))
         }
     }
 
@@ -75,9 +76,10 @@ pub(super) fn key() -> Key<VmSettings> {
                 (PolicyKind::Command, program(child)?, at)
             }
         };
-        let shown = match command.is_empty() {
-            true => kind.show(),
-            false => format!("{{command: [{}]}}", command.join(", ")),
+        let shown = if command.is_empty() {
+            kind.show()
+        } else {
+            format!("{{command: [{}]}}", command.join(", "))
         };
         let set = move |own: &mut VmSettings| (own.policy, own.command) = (kind, command.clone());
         let (place, path) = at;

@@ -251,9 +251,10 @@ impl Diagnostics {
 impl Unknown {
     /// The fault, with a hint if the known `keys` are given.
     fn explain(self, keys: Option<&BTreeMap<String, KeySpec>>) -> Fault {
-        let message = match self.secret {
-            true => "unknown key".to_owned(),
-            false => format!("unknown key {:?}", sanitize(&self.key, QUOTE)),
+        let message = if self.secret {
+            "unknown key".to_owned()
+        } else {
+            format!("unknown key {:?}", sanitize(&self.key, QUOTE))
         };
         let meant = keys
             .filter(|keys| !self.is_for_other_type(keys))
@@ -302,9 +303,10 @@ impl Unknown {
                 parent => format!("this key belongs under {parent:?}"),
             };
         }
-        match self.siblings.is_empty() {
-            true => "this section has no keys".to_owned(),
-            false => here(),
+        if self.siblings.is_empty() {
+            "this section has no keys".to_owned()
+        } else {
+            here()
         }
     }
 }

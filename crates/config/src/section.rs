@@ -434,9 +434,10 @@ impl<'a> Section<'a> {
     }
 
     fn mismatch_message(&self, expected: &str, text: &str) -> String {
-        match self.secret {
-            true => expected.to_owned(),
-            false => format!("{expected}, got {:?}", sanitize(text, QUOTE)),
+        if self.secret {
+            expected.to_owned()
+        } else {
+            format!("{expected}, got {:?}", sanitize(text, QUOTE))
         }
     }
 

@@ -212,9 +212,10 @@ pub(super) fn check(file: &File, report: &Diagnostics) {
         for (index, window) in layer.windows.iter().enumerate() {
             let values = &window.layer.values;
             if values.is_empty() || window.days == Days::NONE {
-                let message = match values.is_empty() {
-                    true => "sets nothing",
-                    false => "is open on no day",
+                let message = if values.is_empty() {
+                    "sets nothing"
+                } else {
+                    "is open on no day"
                 };
                 let hint = "add days and one of mode, policy, cpu and memory, or remove the window";
                 report.warn(window.place, &window.path, message, Some(hint));

@@ -311,10 +311,12 @@ impl<'a> Cluster<'a> {
     /// Versions of the HA manager count guests in two ways. If the version is unknown, the answer must hold for both.
     fn countings(&self) -> &[Counted] {
         let has_others = self.guests.iter().map(Vec::len).sum::<usize>() > self.ha_guests;
-        match has_others && self.facts.scheduler != Scheduler::Dynamic {
-            _ if self.facts.counted.is_some() => self.facts.counted.as_slice(),
-            true => &[Counted::AllGuests, Counted::HaGuests],
-            false => &[Counted::AllGuests],
+        if self.facts.counted.is_some() {
+            self.facts.counted.as_slice()
+        } else if has_others && self.facts.scheduler != Scheduler::Dynamic {
+            &[Counted::AllGuests, Counted::HaGuests]
+        } else {
+            &[Counted::AllGuests]
         }
     }
 
@@ -391,9 +393,10 @@ impl<'a> Cluster<'a> {
 
 /// The worse of two answers, or else the first, with the advice for both.
 fn worse(one: Takeover, other: Takeover) -> Takeover {
-    let (mut worse, better) = match (one.answer, one.lacks_mib) >= (other.answer, other.lacks_mib) {
-        true => (one, other),
-        false => (other, one),
+    let (mut worse, better) = if (one.answer, one.lacks_mib) >= (other.answer, other.lacks_mib) {
+        (one, other)
+    } else {
+        (other, one)
     };
     for (all, more) in [
         (&mut worse.opt_in, better.opt_in),

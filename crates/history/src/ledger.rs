@@ -236,11 +236,10 @@ impl Reader {
     /// sorted by VM and time.
     fn segments(&self, vm: Option<VmId>, from: i64, to: i64) -> rusqlite::Result<Vec<Row>> {
         // The agent adds the table to the file of an earlier version when it starts.
-        let with = match self.db.table_exists(None, "label")? {
-            true => "",
-            false => {
-                "WITH label (guest, t, steady, pool, tags) AS (SELECT 0, 0, 0, '', '' WHERE false)"
-            }
+        let with = if self.db.table_exists(None, "label")? {
+            ""
+        } else {
+            "WITH label (guest, t, steady, pool, tags) AS (SELECT 0, 0, 0, '', '' WHERE false)"
         };
         let mut select = self.db.prepare(&format!(
             "{with} SELECT g.id, g.vmid, g.name, l.plan, l.t, l.ms, l.cpu_ms, l.core_us, l.mem_ms, l.mib_ms, l.open,

@@ -250,9 +250,10 @@ impl Recorder {
         self.meter
             .record(now, longest, &settings.zone, seen.collect());
         // If a segment begins or ends, it is written soon, because the ledgers of other nodes depend on it.
-        let every = match self.meter.has_news() {
-            true => MINUTE_MS,
-            false => milliseconds(LEDGER_EVERY),
+        let every = if self.meter.has_news() {
+            MINUTE_MS
+        } else {
+            milliseconds(LEDGER_EVERY)
         };
         if self.charged.is_none_or(|at| steady - at >= every) {
             self.send_segments(snapshot.at, &settings.zone);

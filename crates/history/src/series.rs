@@ -73,9 +73,10 @@ impl Reader {
         step: Option<Duration>,
     ) -> Result<Series, HistoryError> {
         let (series, is_known) = self.part(vm, from, to, step)?;
-        match is_known {
-            true => Ok(series),
-            false => Err(HistoryError::NoSamples(vm)),
+        if is_known {
+            Ok(series)
+        } else {
+            Err(HistoryError::NoSamples(vm))
         }
     }
 

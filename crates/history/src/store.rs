@@ -24,9 +24,10 @@ pub(super) const BUSY: Duration = Duration::from_secs(2);
 
 /// The kind of a guest, from a column of the table `guest`.
 pub(super) fn kind(column: &str) -> GuestKind {
-    match column == GuestKind::Lxc.key() {
-        true => GuestKind::Lxc,
-        false => GuestKind::Qemu,
+    if column == GuestKind::Lxc.key() {
+        GuestKind::Lxc
+    } else {
+        GuestKind::Qemu
     }
 }
 

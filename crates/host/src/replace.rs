@@ -37,10 +37,13 @@ pub fn write_atomic_via(
     bytes: &[u8],
     how: WriteOptions,
 ) -> io::Result<()> {
-    let written = write_new(temporary, bytes, how).and_then(|()| match how.replace {
-        true => fs::rename(temporary, path),
-        // Unlike a rename, a hard link never replaces a file that was created in the meantime.
-        false => fs::hard_link(temporary, path),
+    let written = write_new(temporary, bytes, how).and_then(|()| {
+        if how.replace {
+            fs::rename(temporary, path)
+        } else {
+            // Unlike a rename, a hard link never replaces a file that was created in the meantime.
+            fs::hard_link(temporary, path)
+        }
     });
     if written.is_err() || !how.replace {
         // The error of the write is reported, not an error of the removal.

@@ -293,9 +293,10 @@ fn without_equivalent(root: &mut Section<'_>, converter: &mut Converter) {
             .value::<Flag>("enabled")
             .is_some_and(|on| on.value.0);
         if !section.is_empty() {
-            let why = match on {
-                true => why.to_owned(),
-                false => format!("turned off in the old file; {why}"),
+            let why = if on {
+                why.to_owned()
+            } else {
+                format!("turned off in the old file; {why}")
             };
             converter.line(section.place().line, LineResult::NotNeeded, key, why);
         }

@@ -249,9 +249,10 @@ impl Draft {
         if !whole.starts_with("notify.") {
             self.doubt();
         }
-        let why = match whole == fault.path {
-            true => message,
-            false => format!("invalid channel: {}: {message}", fault.path),
+        let why = if whole == fault.path {
+            message
+        } else {
+            format!("invalid channel: {}: {message}", fault.path)
         };
         lines.extend(gone.iter().map(|value| value.left_out(&why)));
     }

@@ -122,9 +122,10 @@ pub fn import(bytes: &[u8], file: &Path, options: &Options) -> Result<Import, Im
     }];
     let mut converter = Converter::default();
     let is_ini = ini::is_ini(text);
-    let tree = match is_ini {
-        true => Some(ini::read(text, &mut converter)),
-        false => tree::Node::with_duplicates(text, &report),
+    let tree = if is_ini {
+        Some(ini::read(text, &mut converter))
+    } else {
+        tree::Node::with_duplicates(text, &report)
     };
     let Some(tree) = tree else {
         return Err(unreadable(report.finish(&texts).faults));

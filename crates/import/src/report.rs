@@ -41,9 +41,10 @@ pub fn counts(lines: &[Line]) -> String {
     let counted: Vec<_> = counted
         .map(|(number, result)| format!("{number} {result}"))
         .collect();
-    match counted.is_empty() {
-        true => "no settings".to_owned(),
-        false => counted.join(", "),
+    if counted.is_empty() {
+        "no settings".to_owned()
+    } else {
+        counted.join(", ")
     }
 }
 

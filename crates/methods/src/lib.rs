@@ -96,13 +96,14 @@ fn cpulimit(vm: &VmView) -> MethodState {
     // Without a CPU limit, the number of vCPUs is the limit. Removing the limit is also a change.
     let cpu_limit = both.map(|(vcpus, limit)| limit.unwrap_or(Cores::whole(vcpus)));
     // Above the largest limit that Proxmox VE accepts, the next stop is no limit.
-    let stops = match plugged > Method::CPULIMIT_MAX {
-        true => Stops::Skipping {
+    let stops = if plugged > Method::CPULIMIT_MAX {
+        Stops::Skipping {
             grain: CPULIMIT_GRAIN.into(),
             from: Method::CPULIMIT_MAX.into(),
             to: plugged.into(),
-        },
-        false => Stops::Every(CPULIMIT_GRAIN.into()),
+        }
+    } else {
+        Stops::Every(CPULIMIT_GRAIN.into())
     };
     MethodState {
         method: Method::Cpulimit,

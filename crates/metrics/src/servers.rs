@@ -71,9 +71,10 @@ impl Server {
             self.get("server").unwrap_or_default(),
             self.get("port").unwrap_or("8089"),
         );
-        match host.contains(':') && !host.starts_with('[') {
-            true => format!("[{host}]:{port}"),
-            false => format!("{host}:{port}"),
+        if host.contains(':') && !host.starts_with('[') {
+            format!("[{host}]:{port}")
+        } else {
+            format!("{host}:{port}")
         }
     }
 

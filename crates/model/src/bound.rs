@@ -23,9 +23,10 @@ impl Percentage {
     /// This percentage of `size`. Above a whole number of cores it is rounded up to whole cores, since vCPUs have no fractions.
     fn of_cpu(self, size: Cores) -> Cores {
         let scaled = Cores::from_f64(size.as_f64() * f64::from(self.0) / 100.0);
-        match scaled > size && size.floor() == size.ceil() {
-            true => Cores::whole(scaled.ceil()),
-            false => scaled.max(Cores::milli(100)),
+        if scaled > size && size.floor() == size.ceil() {
+            Cores::whole(scaled.ceil())
+        } else {
+            scaled.max(Cores::milli(100))
         }
     }
 

@@ -72,9 +72,10 @@ impl Format {
     /// The text has an unknown version.
     pub fn check(self, json: impl AsRef<[u8]>) -> Result<(), UnknownFormat> {
         let header: Header = serde_json::from_slice(json.as_ref()).unwrap_or_default();
-        let version = match self.has_version_field() {
-            true => header.version,
-            false => header.format,
+        let version = if self.has_version_field() {
+            header.version
+        } else {
+            header.format
         };
         let known = self.version();
         match version.as_u64() {

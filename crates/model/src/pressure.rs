@@ -49,12 +49,13 @@ impl PressureGauge {
     pub fn add(&mut self, activity: MemoryActivity) -> bool {
         let seconds = activity.span.as_secs_f64();
         let (intervals, time) = self.paging;
-        self.paging = match activity.pages as f64 > PAGING * seconds {
-            true => (
+        self.paging = if activity.pages as f64 > PAGING * seconds {
+            (
                 intervals.saturating_add(1),
                 time.saturating_add(activity.span),
-            ),
-            false => Default::default(),
+            )
+        } else {
+            Default::default()
         };
         // One long interval does not tell a burst from a rate.
         let is_paging = self.paging.0 >= 2 && self.paging.1 >= LASTS;
@@ -63,9 +64,10 @@ impl PressureGauge {
                 .stalled
                 .is_some_and(|time| time.as_secs_f64() > fraction * seconds)
         };
-        match is_little_available(activity.need, activity.available) {
-            true => is_paging || waits(STALLS),
-            false => is_paging && waits(THRASHES),
+        if is_little_available(activity.need, activity.available) {
+            is_paging || waits(STALLS)
+        } else {
+            is_paging && waits(THRASHES)
         }
     }
 }

@@ -282,9 +282,10 @@ impl Window {
         if !self.days.has(date.weekday()) {
             return None;
         }
-        let ends = match self.to > self.from {
-            true => date,
-            false => date.tomorrow().ok()?,
+        let ends = if self.to > self.from {
+            date
+        } else {
+            date.tomorrow().ok()?
         };
         let (opens, closes) = (zone.on(date, self.from)?, zone.on(ends, self.to)?);
         (opens < closes).then_some((opens, closes))
@@ -293,9 +294,10 @@ impl Window {
     /// The open minutes of the week from Monday 00:00, as half-open ranges, for a week without a change of the clocks.
     pub fn in_week(&self) -> Vec<(u16, u16)> {
         const WEEK: u16 = 7 * DAY;
-        let length = match self.to.0 > self.from.0 {
-            true => self.to.0 - self.from.0,
-            false => DAY - self.from.0 + self.to.0,
+        let length = if self.to.0 > self.from.0 {
+            self.to.0 - self.from.0
+        } else {
+            DAY - self.from.0 + self.to.0
         };
         let days = (0..7u16).filter(|day| self.days.0 & (1 << day) != 0);
         days.map(|day| day * DAY + self.from.0)

@@ -155,9 +155,10 @@ impl SlotKind {
 
     /// The kinds in which a change can start, in the order of preference.
     pub const fn for_change(is_urgent: bool) -> &'static [Self] {
-        match is_urgent {
-            true => &[Self::Ordinary, Self::Urgent],
-            false => &[Self::Ordinary],
+        if is_urgent {
+            &[Self::Ordinary, Self::Urgent]
+        } else {
+            &[Self::Ordinary]
         }
     }
 }

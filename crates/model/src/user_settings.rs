@@ -252,9 +252,10 @@ impl fmt::Display for UserLimits {
         let memory = self.memory.as_ref().map(ToString::to_string);
         let admin = (!self.admin.is_empty()).then(|| self.admin.to_string());
         let all: Vec<String> = admin.into_iter().chain(cpu).chain(memory).collect();
-        match all.is_empty() {
-            true => f.write_str("the limits of the configuration"),
-            false => f.write_str(&all.join("; ")),
+        if all.is_empty() {
+            f.write_str("the limits of the configuration")
+        } else {
+            f.write_str(&all.join("; "))
         }
     }
 }

@@ -154,9 +154,10 @@ mod tests {
     fn an_encrypted_channel_needs_a_build_that_can_encrypt() {
         let text = "notify: {channels: {phone: {type: gotify, url: https://gotify.example.com, token: t}}}";
         let read = config::read::<Settings>(text.as_bytes(), Path::new("config.yaml"));
-        match cfg!(feature = "tls") {
-            true => assert!(read.is_ok(), "{read:?}"),
-            false => assert!(read.unwrap_err().to_string().contains(http::NO_TLS)),
+        if cfg!(feature = "tls") {
+            assert!(read.is_ok(), "{read:?}")
+        } else {
+            assert!(read.unwrap_err().to_string().contains(http::NO_TLS))
         }
     }
 }

@@ -165,9 +165,10 @@ pub(super) async fn exchange(
         let unsure = !error.is_connect();
         let why = chain(&error.without_url());
         let why = secrets.redact(&format!("cannot be reached: {why}"));
-        match wrong {
-            true => SendResult::refused(why),
-            false => SendResult::retry(why, unsure),
+        if wrong {
+            SendResult::refused(why)
+        } else {
+            SendResult::retry(why, unsure)
         }
     })?;
     let header = |name: HeaderName| response.headers().get(name)?.to_str().ok();
@@ -183,9 +184,10 @@ pub(super) async fn exchange(
         retry_after: retry_after.map(Duration::from_secs),
         location,
     };
-    match status.is_success() {
-        true => Ok(answered),
-        false => Err(answered.failure()),
+    if status.is_success() {
+        Ok(answered)
+    } else {
+        Err(answered.failure())
     }
 }
 
@@ -238,9 +240,10 @@ pub(super) async fn certificates(file: &Path) -> Result<Vec<Vec<u8>>, SendResult
         .split_inclusive(END)
         .filter(|block| block.contains(END));
     let blocks: Vec<Vec<u8>> = blocks.map(|block| block.as_bytes().to_vec()).collect();
-    match blocks.is_empty() {
-        true => Err(unusable("has no certificate in PEM".to_owned())),
-        false => Ok(blocks),
+    if blocks.is_empty() {
+        Err(unusable("has no certificate in PEM".to_owned()))
+    } else {
+        Ok(blocks)
     }
 }
 

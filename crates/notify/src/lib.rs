@@ -148,11 +148,10 @@ fn unless_unknown(
 }
 
 fn channel_list(settings: &Settings) -> String {
-    match settings.channels.is_empty() {
-        true => "the configuration has no channels: add one under notify.channels".to_owned(),
-        false => {
-            let names: Vec<&str> = settings.channels.keys().map(String::as_str).collect();
-            format!("there are: {}", names.join(", "))
-        }
+    if settings.channels.is_empty() {
+        "the configuration has no channels: add one under notify.channels".to_owned()
+    } else {
+        let names: Vec<&str> = settings.channels.keys().map(String::as_str).collect();
+        format!("there are: {}", names.join(", "))
     }
 }

@@ -94,9 +94,10 @@ impl MessageEvent {
     /// The event in a digest. A sentence that asks for a step stays whole, because the step is at its end.
     fn listed(&self) -> String {
         let waits = matches!(&self.event.kind, EventKind::Command(record) if record.is_pending);
-        match waits || self.severity >= Severity::Warning {
-            true => sentence(&self.event),
-            false => self.headline.clone(),
+        if waits || self.severity >= Severity::Warning {
+            sentence(&self.event)
+        } else {
+            self.headline.clone()
         }
     }
 }

@@ -89,9 +89,10 @@ impl Smtp {
             .get("server")
             .unwrap_or_else(|| "localhost".to_owned());
         // A mail to the node's own Postfix does not cross the network. Other connections are encrypted by default.
-        let usual = match is_loopback(&server) {
-            true => SmtpTls::None,
-            false => SmtpTls::Starttls,
+        let usual = if is_loopback(&server) {
+            SmtpTls::None
+        } else {
+            SmtpTls::Starttls
         };
         let tls = section.get("tls").unwrap_or(usual);
         let port = section.get_within("port", PORT);

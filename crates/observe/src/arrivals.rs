@@ -42,9 +42,10 @@ impl Arrivals {
                 // The `balloon` of an auto-ballooned VM is only its minimum, also after an agent has set `shares: 0`.
                 let has_more = used
                     .is_some_and(|used| used.occupied(config) > config.memory_given() + Mib(512));
-                let size = match config.auto_ballooning().can_lower() || has_more {
-                    true => config.memory,
-                    false => config.memory_given(),
+                let size = if config.auto_ballooning().can_lower() || has_more {
+                    config.memory
+                } else {
+                    config.memory_given()
                 };
                 // The file does not show what the VM has plugged.
                 let grown = config

@@ -38,10 +38,12 @@ pub enum GuestSystem {
 impl GuestSystem {
     /// The system according to `ostype`. `deflates` is whether the running QEMU offers `deflate-on-oom`.
     pub fn of(config: &VmConfig, deflates: bool) -> Self {
-        match config.is_windows() {
-            true => Self::Windows,
-            false if deflates && config.is_linux() && config.has_balloon() => Self::DeflatingLinux,
-            false => Self::Linux,
+        if config.is_windows() {
+            Self::Windows
+        } else if deflates && config.is_linux() && config.has_balloon() {
+            Self::DeflatingLinux
+        } else {
+            Self::Linux
         }
     }
 
@@ -200,10 +202,12 @@ impl StatsTracker {
             }
             // Of its boot memory, Linux reserves a 64th (`struct page`). Windows counts its own structures as used.
             let pages = Mib(dimms.base.0 / 64);
-            let (expected, reserved) = match counts_balloon {
-                true if deflates => (dimms.total(), pages),
-                true => (dimms.total(), Mib::ZERO),
-                false => (has, pages),
+            let (expected, reserved) = if !counts_balloon {
+                (has, pages)
+            } else if deflates {
+                (dimms.total(), pages)
+            } else {
+                (dimms.total(), Mib::ZERO)
             };
             let missing = expected.saturating_sub(total);
             let reserved = if given.1.is_some_and(|it| it.virtio_mem.is_some()) {
@@ -317,9 +321,10 @@ impl StatsTracker {
         // do_try_to_free_pages). The statistics can have been taken between the stall and the kill.
         let has_stalled = rise(stats.alloc_stalls, before.alloc_stalls) > 0;
         let had_stalled = std::mem::replace(&mut self.has_stalled, has_stalled);
-        let kills = match has_stalled || had_stalled || stats.alloc_stalls.is_none() {
-            true => rise(stats.oom_kills, before.oom_kills),
-            false => 0,
+        let kills = if has_stalled || had_stalled || stats.alloc_stalls.is_none() {
+            rise(stats.oom_kills, before.oom_kills)
+        } else {
+            0
         };
         self.kills = self.kills.saturating_add(kills);
         let swapped = match self.system {

@@ -272,9 +272,10 @@ impl Observer {
         let selected_guests = self.selected_guests(settings);
         let own = self.own_configs(&selected_guests);
         // 2. The kernel, and the QEMU monitors that are due.
-        let depth = match self.host.has_memory_moved(&self.layout) {
-            true => Depth::All,
-            false => Depth::Usual,
+        let depth = if self.host.has_memory_moved(&self.layout) {
+            Depth::All
+        } else {
+            Depth::Usual
         };
         let numbers = self.read_vms(&own, depth).await;
         let unselected = self.unselected(&own, depth).await;

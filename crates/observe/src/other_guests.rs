@@ -207,9 +207,12 @@ fn has_executed(layout: &Layout, vm: VmId) -> bool {
 /// The memory that the configuration gives to a VM; `None` for a container.
 fn configured_size(listed: &GuestEntry) -> Option<Mib> {
     let config = listed.last_config()?;
-    (listed.kind == GuestKind::Qemu).then(|| match config.is_pinned() {
-        true => config.memory,
-        false => config.memory_given(),
+    (listed.kind == GuestKind::Qemu).then(|| {
+        if config.is_pinned() {
+            config.memory
+        } else {
+            config.memory_given()
+        }
     })
 }
 

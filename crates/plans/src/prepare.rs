@@ -347,9 +347,10 @@ impl GuestCommand for UndoPrepare {
         }
         let undone = self.prepared.undone.clone().unwrap_or_default();
         let (done, memory) = (!undone.restored.is_empty(), guest.config.next().memory);
-        let readings = match done {
-            true => inputs.vm_or_error()?.as_ref().ok(),
-            false => None,
+        let readings = if done {
+            inputs.vm_or_error()?.as_ref().ok()
+        } else {
+            None
         };
         let need = readings.and_then(|readings| readings.need(&guest.config).ok());
         let warning = need.filter(|need| *need > memory).map(|need| {

@@ -103,9 +103,10 @@ impl Release {
                 format!("it is unknown whether the node has the memory for the VM's configured {size} ({why}); --force does not check that")
             })?;
             // A refused release tells the admin to stop VMs, so the admin's next attempt can have their memory at once.
-            let lacks = match self.is_retry {
-                true => account.lacks_for(vm, size),
-                false => account.without_restarts().lacks_for(vm, size),
+            let lacks = if self.is_retry {
+                account.lacks_for(vm, size)
+            } else {
+                account.without_restarts().lacks_for(vm, size)
             };
             if let Some(lacks) = lacks {
                 return Err(Refusal::LacksMemory(lacks));
@@ -290,9 +291,10 @@ impl Release {
         let removed = tags.filter(|tag| !kept.contains(&tag.as_str()));
         self.released.removed_tags = removed.cloned().collect();
         self.restored = guest.baseline.as_ref().map(|_| config.configured_options());
-        let command = match kept.is_empty() {
-            true => SetCommand::Delete("tags"),
-            false => SetCommand::Set(vec![("tags".to_owned(), kept.join(";"))]),
+        let command = if kept.is_empty() {
+            SetCommand::Delete("tags")
+        } else {
+            SetCommand::Set(vec![("tags".to_owned(), kept.join(";"))])
         };
         let has_opt_in = !self.released.removed_tags.is_empty();
         Plan::of(has_opt_in.then_some(Step::RemoveTags(command)))

@@ -294,9 +294,10 @@ fn too_small(guest: &OwnedConfig, change: &ResizePlan, need: Mib, is_undo: bool)
     let Amount::Memory(size) = change.to else {
         return None;
     };
-    let is_too_small = match is_undo {
-        true => sets_container(guest, change) && need >= size,
-        false => size.as_f64() < change.from.value() && need.as_f64() > size.as_f64() * MOST_NEEDED,
+    let is_too_small = if is_undo {
+        sets_container(guest, change) && need >= size
+    } else {
+        size.as_f64() < change.from.value() && need.as_f64() > size.as_f64() * MOST_NEEDED
     };
     is_too_small.then(|| format!("it needs {need} now, so {size} would be too little"))
 }

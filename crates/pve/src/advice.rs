@@ -407,12 +407,13 @@ impl<'a> Adviser<'a> {
             let step = ceiling::ceiling_step(&self.config, self.places, wish);
             let can_have_dimms = methods.dimms
                 && self.would_take(Resource::Memory, dimm_step(&self.config, self.places, wish));
-            let step = step.map_err(|why| match can_have_dimms {
-                true => format!(
+            let step = step.map_err(|why| if can_have_dimms {
+format!(
                     "{why}; if the guest brings DIMMs online, set `memory.method: dimm` to use memory hotplug instead"
-                ),
-                false => why,
-            });
+                )
+} else {
+why
+});
             let (highest, cap) = ceiling::capped(&self.config, self.places, wish.memory);
             self.attempt("more memory", Some(Resource::Memory), step);
             let most = self.config.memory;
@@ -687,11 +688,10 @@ fn cpu_limit_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> M
 fn vcpu_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> MissingOptions {
     let mut step = Vec::new();
     if config.is_windows() {
-        return match config.hotplug.contains(&Hotplug::Cpu) {
-            true => Ok(step),
-            false => {
-                Err("Proxmox VE supports it only for Linux, so Windows keeps its vCPUs".to_owned())
-            }
+        return if config.hotplug.contains(&Hotplug::Cpu) {
+            Ok(step)
+        } else {
+            Err("Proxmox VE supports it only for Linux, so Windows keeps its vCPUs".to_owned())
         };
     }
     if !config.is_x86(places.here.limits) {

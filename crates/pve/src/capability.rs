@@ -120,9 +120,12 @@ fn balloon(config: &VmConfig, running: &Running<'_>, wish: TargetSize) -> Capabi
         Ok(answers) => answers,
         Err(why) => return Capability::blocked_by(why),
     };
-    let silent = |why: CapabilityCause| match config.is_windows() {
-        true => Capability::blocked_by(CapabilityCause::NoBalloonService),
-        false => Capability::blocked_by(why),
+    let silent = |why: CapabilityCause| {
+        if config.is_windows() {
+            Capability::blocked_by(CapabilityCause::NoBalloonService)
+        } else {
+            Capability::blocked_by(why)
+        }
     };
     let last_update = match &answers.guest_stats {
         Ok(Some(stats))

@@ -16,9 +16,10 @@ use vm_autoscale_model::NodeName;
 pub fn page_certificate(layout: &Layout) -> Result<String, ReadError> {
     let local = |name: &str| layout.pve_local().join(name);
     let own = (local("pveproxy-ssl.pem"), own_key(layout));
-    let (certificate, key) = match own.0.is_file() && own.1.is_file() {
-        true => own,
-        false => (local("pve-ssl.pem"), local("pve-ssl.key")),
+    let (certificate, key) = if own.0.is_file() && own.1.is_file() {
+        own
+    } else {
+        (local("pve-ssl.pem"), local("pve-ssl.key"))
     };
     let name = certificate.display();
     let texts = (read_text(&certificate)?, read_text(&key)?);

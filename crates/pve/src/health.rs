@@ -87,13 +87,14 @@ async fn version(pvesh: &Pvesh) -> Result<String, String> {
 /// Checks for control groups of version 2. Only this version has the file `cgroup.controllers`.
 fn control_groups(layout: &Layout) -> Result<String, String> {
     let path = layout.root().join("sys/fs/cgroup/cgroup.controllers");
-    match path.exists() {
-        true => Ok("control groups of version 2".to_owned()),
-        false => Err(
+    if path.exists() {
+        Ok("control groups of version 2".to_owned())
+    } else {
+        Err(
             "control groups of version 1: CPU usage cannot be read; remove systemd.unified_cgroup_hierarchy=0 from the \
              kernel command line"
                 .to_owned(),
-        ),
+        )
     }
 }
 

@@ -92,9 +92,10 @@ fn is_arm(layout: &Layout) -> bool {
     // The lines of the first CPU end with an empty one.
     let _ = read_lines(&layout.proc().join("cpuinfo"), |line| {
         is_arm = line.starts_with("CPU implementer");
-        match is_arm || line.trim().is_empty() {
-            true => ControlFlow::Break(()),
-            false => ControlFlow::Continue(()),
+        if is_arm || line.trim().is_empty() {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
         }
     });
     is_arm

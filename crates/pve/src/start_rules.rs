@@ -309,9 +309,10 @@ fn numa(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
     if config.has_custom_numa() {
         return custom_numa(config);
     }
-    let boot = match plugs(config, Hotplug::Memory) {
-        true => Ladder::for_config(config, node.limits.address_bits).fixed(),
-        false => config.memory,
+    let boot = if plugs(config, Hotplug::Memory) {
+        Ladder::for_config(config, node.limits.address_bits).fixed()
+    } else {
+        config.memory
     };
     (!boot.0.is_multiple_of(u64::from(config.sockets.max(1))))
         .then(|| {
@@ -389,9 +390,10 @@ fn huge_pages(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
             config.memory
         ));
     }
-    let needed = match plugs(config, Hotplug::Memory) {
-        true => format!("{} with DIMMs", config.memory),
-        false => config.memory.to_string(),
+    let needed = if plugs(config, Hotplug::Memory) {
+        format!("{} with DIMMs", config.memory)
+    } else {
+        config.memory.to_string()
     };
     condition(format!(
         "each NUMA node of the host needs enough free huge pages for {needed}"

@@ -191,14 +191,15 @@ impl ProblemTracker {
             if let (None, Some(problem)) = (&vm, self.problems.get_mut(&what)) {
                 problem.vm = None;
             }
-            let delay = match may_be_booting(&what, snapshot) {
-                true => VmView::LONGEST_BOOT,
-                false if is_joining && what == Problem::Quorum => JOINS_WITHIN,
+            let delay = if may_be_booting(&what, snapshot) {
+                VmView::LONGEST_BOOT
+            } else if is_joining && what == Problem::Quorum {
+                JOINS_WITHIN
+            } else if is_paused && matches!(what, Problem::KeptSmall(_, Resource::Memory)) {
                 // Only the admin can end a pause, and the guest's OOM killer can end a process within seconds.
-                false if is_paused && matches!(what, Problem::KeptSmall(_, Resource::Memory)) => {
-                    Duration::ZERO
-                }
-                false => report_delay(&what),
+                Duration::ZERO
+            } else {
+                report_delay(&what)
             };
             let returned = self.ended.contains_key(&what);
             let problem = self

@@ -135,12 +135,13 @@ impl Assessor {
         }
 
         // The balloon that pvestatd moves is no size that the admin chose.
-        let has = reading
-            .memory
-            .map(|now| match config.auto_ballooning().can_lower() {
-                true => config.memory,
-                false => now,
-            });
+        let has = reading.memory.map(|now| {
+            if config.auto_ballooning().can_lower() {
+                config.memory
+            } else {
+                now
+            }
+        });
         let now = reading.memory_need.as_ref().ok().copied();
         // Earlier releases stored samples with page cache for a managed guest without statistics. A recent sample shows
         // that the guest has statistics, and that only this reading failed.
@@ -183,9 +184,10 @@ impl Assessor {
         if excluded {
             (cpu, memory) = (without_advice(cpu), without_advice(memory));
         }
-        let occupied = match config.is_pinned() {
-            true => Some(config.memory),
-            false => reading.occupied,
+        let occupied = if config.is_pinned() {
+            Some(config.memory)
+        } else {
+            reading.occupied
         };
         memory.occupied = occupied
             .filter(|_| reading.power != Power::Stopped)
@@ -359,17 +361,18 @@ fn next_commands(
             "Let the agent reclaim unused memory when the node runs low",
         );
     }
-    match config.has_balloon() {
-        _ if !is_vm || guest.memory.peak.is_some() => {}
-        true => offer(
-            own("doctor"),
-            "See why the guest does not report its memory",
-        ),
-        false if !can_get_balloon() => {}
-        false => offer(
-            own("prepare"),
-            "See how the VM gets a balloon device, which reports the need",
-        ),
+    if is_vm && guest.memory.peak.is_none() {
+        if config.has_balloon() {
+            offer(
+                own("doctor"),
+                "See why the guest does not report its memory",
+            );
+        } else if can_get_balloon() {
+            offer(
+                own("prepare"),
+                "See how the VM gets a balloon device, which reports the need",
+            );
+        }
     }
     if guest.managed {
         offer(own("explain"), "See what the agent does for the guest");

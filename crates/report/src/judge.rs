@@ -126,9 +126,10 @@ impl Observed<'_> {
                 .sizes
                 .minimum
                 .filter(|minimum| *minimum > floors.by_pressure_events),
-            days_of_data: Some(match length.is_zero() {
-                true => DaysOfData::Now,
-                false => self.past.source,
+            days_of_data: Some(if length.is_zero() {
+                DaysOfData::Now
+            } else {
+                self.past.source
             }),
             days: rounded(length.div_duration_f64(DAY)),
             provisional: !wait.is_zero(),
@@ -375,12 +376,12 @@ impl Observed<'_> {
                 PressureKind::Pressure | PressureKind::CacheMisses
             ) && self.is_far_below(pressure_event.size)
         };
-        let floor = |pressure_event: &PressureEvent| match is_starved
-            && pressure_event.lasts
-            && !is_of_cache(pressure_event)
-        {
-            true => self.sufficient(pressure_event.size),
-            false => self.sufficient(pressure_event.size).min(self.sizes.own),
+        let floor = |pressure_event: &PressureEvent| {
+            if is_starved && pressure_event.lasts && !is_of_cache(pressure_event) {
+                self.sufficient(pressure_event.size)
+            } else {
+                self.sufficient(pressure_event.size).min(self.sizes.own)
+            }
         };
         self.past
             .pressure_events
@@ -455,9 +456,10 @@ impl Observed<'_> {
         let last = self.past.spans.iter().rev();
         let last = last.take_while(|span| is_full(span.mean, span.has));
         // Without a past, the present reading decides. The agent knows better whether a managed guest can grow.
-        let least = match self.managed {
-            true => STARVED_LATELY,
-            false => STARVED_LATELY.min(self.past.length()),
+        let least = if self.managed {
+            STARVED_LATELY
+        } else {
+            STARVED_LATELY.min(self.past.length())
         };
         self.now.is_some_and(|now| is_full(now, usable))
             && last.map(|span| span.length).sum::<Duration>() >= least

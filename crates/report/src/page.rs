@@ -65,9 +65,10 @@ fn resource(resource: Resource, need: &ResourceNeed) -> Value {
     let y = |value: f64| format!("{:.1}", HEIGHT * (1.0 - value / top));
     let is_now = need.days_of_data == Some(DaysOfData::Now);
     // A single reading is one bar at the right edge.
-    let values = match is_now {
-        true => [vec![None; 19], vec![need.peak]].concat(),
-        false => need.chart.clone(),
+    let values = if is_now {
+        [vec![None; 19], vec![need.peak]].concat()
+    } else {
+        need.chart.clone()
     };
     let bars = values.iter().enumerate();
     let bars =

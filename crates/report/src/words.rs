@@ -269,12 +269,12 @@ pub fn pressure_event(resource: Resource, pressure_event: &PressureEvent) -> Str
         PressureKind::AtLimit if lasts => "needs more than the agent can give",
         PressureKind::AtLimit => "needed more than the agent could give",
     };
-    match lasts {
-        true if pressure_event.kind == PressureKind::OomKill => {
-            format!("has just {what} at {size}")
-        }
-        true => format!("{what} at {size}"),
-        false => format!("{what} at {size}, last on {}", day(pressure_event.last)),
+    if !lasts {
+        format!("{what} at {size}, last on {}", day(pressure_event.last))
+    } else if pressure_event.kind == PressureKind::OomKill {
+        format!("has just {what} at {size}")
+    } else {
+        format!("{what} at {size}")
     }
 }
 

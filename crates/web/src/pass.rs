@@ -166,12 +166,13 @@ async fn request_for_agent(
     }
     // A proxy can send any body in chunks. The agent gets it in one piece, with its length.
     let body = timeout(BODY_WITHIN, Limited::new(body, BODY_MAX).collect()).await;
-    let body =
-        body.map_err(|_| PassError::Slow)?
-            .map_err(|e| match e.is::<LengthLimitError>() {
-                true => PassError::TooLarge,
-                false => PassError::Malformed,
-            })?;
+    let body = body.map_err(|_| PassError::Slow)?.map_err(|e| {
+        if e.is::<LengthLimitError>() {
+            PassError::TooLarge
+        } else {
+            PassError::Malformed
+        }
+    })?;
     let mut asked = Request::new(Full::new(body.to_bytes()));
     *asked.method_mut() = head.method;
     *asked.uri_mut() = head.uri;

@@ -81,9 +81,10 @@ fn within<T: Scalar + PartialOrd + Display>(
 ) -> Result<T, String> {
     let size = T::read(text)
         .map_err(|hint| hint.unwrap_or_else(|| format!("expected {}", T::expected())))?;
-    match range.contains(&size) {
-        true => Ok(size),
-        false => Err(format!("expected {} to {}", range.start(), range.end())),
+    if range.contains(&size) {
+        Ok(size)
+    } else {
+        Err(format!("expected {} to {}", range.start(), range.end()))
     }
 }
 

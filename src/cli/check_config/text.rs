@@ -133,9 +133,10 @@ pub(super) fn print_table(out: &mut dyn Write, effective: &[Effective]) -> io::R
     let (keys, values) = (width(|e| &e.key, COLUMN), width(|e| &e.value, VALUES));
     for Effective { key, value, from } in &effective {
         let from = from.to_string().replace(&format!(".{key}, "), ", ");
-        let (value, long) = match value.chars().count() > VALUES {
-            true => ("", format!("    {value}\n")),
-            false => (value.as_str(), String::new()),
+        let (value, long) = if value.chars().count() > VALUES {
+            ("", format!("    {value}\n"))
+        } else {
+            (value.as_str(), String::new())
         };
         let line = format!("  {key:keys$}  {value:values$}  {from}\n{long}");
         out.write_all(for_terminal(&line).as_bytes())?;

@@ -20,9 +20,10 @@ pub(super) fn bill(ledger: &Ledger, by: Option<CustomerKey>, by_day: bool) -> St
         .iter()
         .map(|node| node.as_str())
         .collect();
-    let nodes = match others.is_empty() {
-        true => format!("node {node}"),
-        false => format!("nodes {node}, {}", others.join(", ")),
+    let nodes = if others.is_empty() {
+        format!("node {node}")
+    } else {
+        format!("nodes {node}, {}", others.join(", "))
     };
     let width = terminal_width();
     let mut parts = vec![wrapped(
@@ -96,9 +97,10 @@ fn lines(ledger: &Ledger, by_day: bool, width: usize) -> String {
     };
     let mut rows = Vec::new();
     for line in &ledger.lines {
-        let mut first = match by_day {
-            true => line.from.to_string(),
-            false => format!("{} {}", line.kind.number(line.vmid), line.name),
+        let mut first = if by_day {
+            line.from.to_string()
+        } else {
+            format!("{} {}", line.kind.number(line.vmid), line.name)
         };
         if !ledger.other_nodes.is_empty() {
             first = format!("{} {first}", line.node);

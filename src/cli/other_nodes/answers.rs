@@ -58,9 +58,10 @@ impl Answers {
             format,
             shape,
             data: Value::Null,
-            exit: match failures.is_empty() {
-                true => Exit::Done,
-                false => Exit::Failed,
+            exit: if failures.is_empty() {
+                Exit::Done
+            } else {
+                Exit::Failed
             },
             failures,
             unanswered: Vec::new(),

@@ -324,9 +324,10 @@ fn additions(args: &Args, guests: &[Prepared]) -> String {
         }
         let (vm, is_unprepared) = (guest.vmid, guest.has_changes() && !guest.done);
         if guest.kind == GuestKind::Qemu && (is_unprepared || waits(guest)) {
-            let prepare = match is_unprepared {
-                true => format!("`vm-autoscale prepare {vm} --yes`, "),
-                false => String::new(),
+            let prepare = if is_unprepared {
+                format!("`vm-autoscale prepare {vm} --yes`, ")
+            } else {
+                String::new()
             };
             text += &format!(
                 "\n# In this order: {prepare}`qm reboot {vm}`, and only then\n\

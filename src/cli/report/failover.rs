@@ -82,9 +82,10 @@ fn table(failover: &Failover) -> String {
         let reason = [&loss.ha, &loss.all].into_iter().find_map(Takeover::reason);
         let offline = (!loss.online).then(|| "is offline".to_owned());
         let remark = Vec::from_iter(offline.into_iter().chain(reason)).join("; ");
-        let all = match remark.is_empty() {
-            true => cell(&loss.all, 0),
-            false => format!("{}  {remark}", cell(&loss.all, all.len())),
+        let all = if remark.is_empty() {
+            cell(&loss.all, 0)
+        } else {
+            format!("{}  {remark}", cell(&loss.all, all.len()))
         };
         text += &format!("{:<width$}  {ha}  {all}\n", loss.node.as_str());
     }

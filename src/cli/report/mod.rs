@@ -82,9 +82,10 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         std::fs::write(file, page(&report)?)
             .map_err(|e| format!("the page cannot be written to {file:?}: {e}"))?;
     }
-    Ok(match left_out.is_empty() {
-        true => exit.or_attention(report.totals.starved > 0 || !report.unanswered.is_empty()),
-        false => Exit::Failed,
+    Ok(if left_out.is_empty() {
+        exit.or_attention(report.totals.starved > 0 || !report.unanswered.is_empty())
+    } else {
+        Exit::Failed
     })
 }
 
@@ -116,9 +117,10 @@ pub(super) fn assess(
 ) -> Result<NeedReport, Failure> {
     let (node, is_all) = (node_name(layout)?, args.selection.is_whole_node());
     let names_others = !is_all && !args.guest_agent && !selected.elsewhere.is_empty();
-    let mut others = match args.cluster || names_others {
-        true => Vec::from_iter(Members::read(layout)?.nodes),
-        false => Vec::new(),
+    let mut others = if args.cluster || names_others {
+        Vec::from_iter(Members::read(layout)?.nodes)
+    } else {
+        Vec::new()
     };
     others.retain(|(name, _)| {
         *name != node && (is_all || selected.elsewhere.iter().any(|guest| guest.node == *name))

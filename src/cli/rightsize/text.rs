@@ -160,9 +160,10 @@ fn summary(args: &Args, result: &RightsizedGuests, changed: &[&RightsizedGuest])
     let waits = |guest: &&&RightsizedGuest| guest.set.changes().any(|(_, it)| it.pending);
     let waiting = Vec::from_iter(changed.iter().filter(waits).map(|it| it.set.vmid));
     if !changed.is_empty() && !args.undo {
-        text += match args.yes {
-            true => "The option --undo brings the earlier sizes back.\n",
-            false => "Nothing was changed. Add --yes to set these sizes.\n",
+        text += if args.yes {
+            "The option --undo brings the earlier sizes back.\n"
+        } else {
+            "Nothing was changed. Add --yes to set these sizes.\n"
         };
     }
     if args.writes() && !waiting.is_empty() {

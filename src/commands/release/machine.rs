@@ -535,9 +535,10 @@ impl<C> Transition<'_, C> {
 
     /// Only the guest's node removes a request in /etc/pve. If a guest returns with its request, the release starts again.
     fn remove_shared_request(&mut self) {
-        match self.at.is_here {
-            true => self.effects.push(Effect::RemoveRequest(Place::Cluster)),
-            false => self.accepted.retain(|(vm, _), _| *vm != self.at.vm),
+        if self.at.is_here {
+            self.effects.push(Effect::RemoveRequest(Place::Cluster))
+        } else {
+            self.accepted.retain(|(vm, _), _| *vm != self.at.vm)
         }
     }
 

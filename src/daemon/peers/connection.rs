@@ -58,11 +58,12 @@ pub(super) async fn open(place: &PeerEndpoint) -> Result<SslStream<TcpStream>, S
         let own = X509::from_pem(pem.as_bytes()).ok();
         own.as_ref().and_then(digest).map(|digest| digest.to_vec()) == shown
     };
-    match shown.is_some() && certificates.iter().any(is_known) {
-        true => Ok(stream),
-        false => Err(format!(
+    if shown.is_some() && certificates.iter().any(is_known) {
+        Ok(stream)
+    } else {
+        Err(format!(
             "{address}:{WEB_PORT} presents another certificate, not that of the node in /etc/pve"
-        )),
+        ))
     }
 }
 
@@ -72,9 +73,10 @@ pub(super) async fn exchange(
     host: &str,
     request: PeerRequest,
 ) -> Result<(StatusCode, Bytes), String> {
-    let effect = match request.method.is_safe() {
-        true => "",
-        false => "; the command may have taken effect",
+    let effect = if request.method.is_safe() {
+        ""
+    } else {
+        "; the command may have taken effect"
     };
     let mut sent = Request::builder()
         .method(request.method)

@@ -51,9 +51,12 @@ pub(super) fn write(root: &Path, scenario: &Scenario, samples: bool) -> Result<(
         .mode(0o750)
         .create(&data)?;
     // The history keeps minutes for two days. Before that, one sample stands for a quarter of an hour.
-    let length = |minute: usize| match minute < MINUTES - 2 * DAY - 120 {
-        true => 15 - (begin + minute) % 15,
-        false => 1,
+    let length = |minute: usize| {
+        if minute < MINUTES - 2 * DAY - 120 {
+            15 - (begin + minute) % 15
+        } else {
+            1
+        }
     };
     let starts = std::iter::successors(Some(0), |minute: &usize| Some(minute + length(*minute)));
     let minutes = starts.take_while(|minute| *minute < MINUTES).map(|minute| {

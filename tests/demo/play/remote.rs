@@ -67,9 +67,10 @@ fn state(root: &Path, file: &str) -> PathBuf {
 
 /// Notes whether the node under `root` is on.
 pub(super) fn mark(root: &Path, on: bool) -> std::io::Result<()> {
-    match on {
-        true => fs::remove_file(state(root, "off")),
-        false => fs::write(state(root, "off"), ""),
+    if on {
+        fs::remove_file(state(root, "off"))
+    } else {
+        fs::write(state(root, "off"), "")
     }
 }
 

@@ -3,8 +3,6 @@
 //! [`node`] is the kernel, QEMU, pmxcfs and pvestatd, and [`tools`] has `qm`, `pct` and `pvesh`. `simulator_program` makes the
 //! program `pve-sim` of them.
 
-#![allow(missing_docs, reason = "only tests use this library")]
-
 #[cfg(feature = "tls")]
 pub mod certificate;
 pub mod cluster_fs;

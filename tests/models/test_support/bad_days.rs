@@ -74,9 +74,10 @@ impl Node {
     pub fn set_ha(&self, vm: u32, state: HaState) {
         let moves = matches!(state, HaState::Migrate | HaState::Relocate);
         let scenario = self.scenario.borrow().clone();
-        let target = match self.truth().vms.contains_key(&vm) {
-            true => scenario.others.into_keys().next(),
-            false => Some(scenario.node.name),
+        let target = if self.truth().vms.contains_key(&vm) {
+            scenario.others.into_keys().next()
+        } else {
+            Some(scenario.node.name)
         };
         let target = target.filter(|_| moves);
         self.control(&Command::Ha { vm, state, target });

@@ -165,9 +165,10 @@ fn pack(root: &Path, modules: &Path, initrd: &Path) -> std::io::Result<()> {
 }
 
 fn run(command: &mut Command) -> std::io::Result<()> {
-    match command.stdin(Stdio::null()).status()?.success() {
-        true => Ok(()),
-        false => Err(std::io::Error::other(format!("{command:?} failed"))),
+    if command.stdin(Stdio::null()).status()?.success() {
+        Ok(())
+    } else {
+        Err(std::io::Error::other(format!("{command:?} failed")))
     }
 }
 

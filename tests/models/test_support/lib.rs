@@ -24,7 +24,6 @@
 //! refuses their writes as pmxcfs does.
 
 #![allow(
-    missing_docs,
     clippy::unwrap_used,
     clippy::expect_used,
     reason = "only tests use this library; what fails here fails the test"

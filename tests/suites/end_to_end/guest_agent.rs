@@ -203,9 +203,10 @@ fn a_faulty_agent_gives_an_error_and_keeps_no_file_open() {
         (
             |command, usual| {
                 static HAS_OPENED: AtomicBool = AtomicBool::new(false);
-                match HAS_OPENED.fetch_or(command == "guest-file-open", Ordering::SeqCst) {
-                    true => String::new(),
-                    false => usual,
+                if HAS_OPENED.fetch_or(command == "guest-file-open", Ordering::SeqCst) {
+                    String::new()
+                } else {
+                    usual
                 }
             },
             "does not answer",
@@ -320,9 +321,10 @@ fn a_late_answer_is_collected_and_its_file_is_closed() {
             {
                 let request: Value = serde_json::from_str(&line).unwrap();
                 let answer = Vec::from_iter(usual_answer(&request).chars().map(|c| c as u8));
-                match client == 0 && index >= 2 {
-                    true => kept.extend(answer),
-                    false => (&stream).write_all(&answer).unwrap(),
+                if client == 0 && index >= 2 {
+                    kept.extend(answer)
+                } else {
+                    (&stream).write_all(&answer).unwrap()
                 }
                 if request["execute"] == "guest-file-close" {
                     return request["arguments"].clone();

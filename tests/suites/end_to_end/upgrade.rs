@@ -47,9 +47,10 @@ fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in entries(from) {
         let target = to.join(entry.file_name().unwrap());
-        match entry.is_dir() {
-            true => copy(&entry, &target),
-            false => fs::write(target, fs::read(entry).unwrap()).unwrap(),
+        if entry.is_dir() {
+            copy(&entry, &target)
+        } else {
+            fs::write(target, fs::read(entry).unwrap()).unwrap()
         }
     }
 }

@@ -194,9 +194,10 @@ impl OneNode {
     pub(crate) fn remove(&self, directory: INodeNo, name: &OsStr) -> ChangeResult<()> {
         let mut state = self.enter();
         let path = self.below(&state, directory, name)?;
-        match self.hide_if_open(&mut state, &path)? {
-            true => Ok(()),
-            false => self.unlink_now(&mut state, &path),
+        if self.hide_if_open(&mut state, &path)? {
+            Ok(())
+        } else {
+            self.unlink_now(&mut state, &path)
         }
     }
 

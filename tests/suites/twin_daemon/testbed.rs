@@ -215,9 +215,10 @@ impl<'a> Testbed<'a> {
                 self.play_second();
             }
         }
-        let unrestored = match self.has_agent && self.now == END {
-            true => self.restore(),
-            false => Vec::new(),
+        let unrestored = if self.has_agent && self.now == END {
+            self.restore()
+        } else {
+            Vec::new()
         };
         self.watch();
         self.troubles.push(Trouble::AgentDown);

@@ -29,14 +29,16 @@ fn failures(day: &Day) -> Vec<String> {
     let mut new = Vec::new();
     for harm in harms {
         let is_same = |other: &testbed::Harm| (other.vm, &other.what) == (harm.vm, &harm.what);
-        let is_known = match day.sizes_fit {
-            true => twin.harms.iter().any(is_same),
-            false => harm.has_known_cause,
+        let is_known = if day.sizes_fit {
+            twin.harms.iter().any(is_same)
+        } else {
+            harm.has_known_cause
         };
         let line = format!("{} VM {}: {}", time(harm.at), harm.vm, harm.what);
-        match is_known {
-            true => println!("seed {}, a known loss: {line}", day.seed),
-            false => new.push(line),
+        if is_known {
+            println!("seed {}, a known loss: {line}", day.seed)
+        } else {
+            new.push(line)
         }
     }
     let mut failures = [new, unrestored].concat();

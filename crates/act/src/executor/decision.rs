@@ -34,9 +34,10 @@ impl Decision<'_> {
         is: &ConfiguredOptions,
     ) -> Result<(), OutcomeCause> {
         let option = size_option(change.method);
-        match self.sizes.clone()?.get(option) == is.get(option) {
-            true => Ok(()),
-            false => Err(OutcomeCause::Edited),
+        if self.sizes.clone()?.get(option) == is.get(option) {
+            Ok(())
+        } else {
+            Err(OutcomeCause::Edited)
         }
     }
 
@@ -45,15 +46,17 @@ impl Decision<'_> {
         if self.is_outdated.load(Ordering::Relaxed) {
             return Err(OutcomeCause::SettingsChanged);
         }
-        let expires_after = match change.grows() {
-            true => SCALE_UPS_EXPIRE_AFTER,
-            false => SHRINKS_EXPIRE_AFTER,
+        let expires_after = if change.grows() {
+            SCALE_UPS_EXPIRE_AFTER
+        } else {
+            SHRINKS_EXPIRE_AFTER
         };
-        match self.at.elapsed() > expires_after {
-            true => Err(OutcomeCause::Expired {
+        if self.at.elapsed() > expires_after {
+            Err(OutcomeCause::Expired {
                 seconds: expires_after.as_secs(),
-            }),
-            false => Ok(()),
+            })
+        } else {
+            Ok(())
         }
     }
 }

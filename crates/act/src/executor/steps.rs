@@ -139,9 +139,10 @@ impl Executor {
         };
         self.check_unedited(vm, Some(guest.configured)).await?;
         let mut result = StepResult::default();
-        match self.config(vm).await?.memory == guest.configured.memory {
-            true => result.commands.push(command.command(kind, vm)),
-            false => result.warnings.push(dimms_missing(guest, command, why)),
+        if self.config(vm).await?.memory == guest.configured.memory {
+            result.commands.push(command.command(kind, vm))
+        } else {
+            result.warnings.push(dimms_missing(guest, command, why))
         }
         Ok(result)
     }
@@ -164,9 +165,10 @@ impl Executor {
             }
         };
         self.slots.next_slot().await?.hold_during(set).await?;
-        match self.config(vm).await?.memory == to {
-            true => Ok(()),
-            false => Err(OutcomeCause::NoEffect(GuestKind::Lxc)),
+        if self.config(vm).await?.memory == to {
+            Ok(())
+        } else {
+            Err(OutcomeCause::NoEffect(GuestKind::Lxc))
         }
     }
 

@@ -102,9 +102,10 @@ impl Group {
 
     /// Sets the size `limit` and the `hard` limit, unless the container has more, as after an edit by an admin. Only a watched shrink lowers a limit.
     pub(super) async fn raise_limits(&self, limit: Mib, hard: Mib) -> io::Result<()> {
-        match self.has_more_than(limit).await {
-            true => Ok(()),
-            false => self.raise(move |files| files.set_limits(limit, hard)).await,
+        if self.has_more_than(limit).await {
+            Ok(())
+        } else {
+            self.raise(move |files| files.set_limits(limit, hard)).await
         }
     }
 

@@ -60,9 +60,10 @@ impl Senders {
         // The requests before this one can have been rejected meanwhile.
         let senders = lock(&self.0);
         let sender = senders.get(&network(from));
-        match sender.is_some_and(|sender| sender.rejected.len() >= FAILURES) {
-            true => Err(AccessError::TooMany),
-            false => Ok(turn),
+        if sender.is_some_and(|sender| sender.rejected.len() >= FAILURES) {
+            Err(AccessError::TooMany)
+        } else {
+            Ok(turn)
         }
     }
 

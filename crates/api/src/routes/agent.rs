@@ -98,8 +98,9 @@ async fn scrape(call: Call, _: NoFields) -> ApiResult {
     let text = metrics::open_metrics(&state, &counts);
     let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok());
     let is_open = accept.is_some_and(|accept| accept.contains("application/openmetrics-text"));
-    Ok(match is_open {
-        true => ApiResponse::Text(metrics::OPEN_METRICS, text),
-        false => ApiResponse::Text(metrics::PLAIN, metrics::to_prometheus_text(&text)),
+    Ok(if is_open {
+        ApiResponse::Text(metrics::OPEN_METRICS, text)
+    } else {
+        ApiResponse::Text(metrics::PLAIN, metrics::to_prometheus_text(&text))
     })
 }

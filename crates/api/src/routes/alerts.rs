@@ -161,9 +161,10 @@ async fn follow_alerts(call: Call) -> ApiResult {
     if let Some(problem) = retry {
         return Err(problem);
     }
-    match has_ignored && first.is_none() {
-        true => data(&all),
-        false => answer_to_sender(&all, first),
+    if has_ignored && first.is_none() {
+        data(&all)
+    } else {
+        answer_to_sender(&all, first)
     }
 }
 

@@ -30,9 +30,10 @@ pub fn text(report: &BacktestReport, width: usize) -> String {
     if !report.notes.is_empty() {
         text += &format!("\n{DIM}{}{DIM:#}\n", report.notes.join("\n"));
     }
-    let comparison = match has_changes {
-        true => ways(&guests),
-        false => "With your settings, the agent would have changed nothing, unless the node ran low on memory or CPU.\n".to_owned(),
+    let comparison = if has_changes {
+        ways(&guests)
+    } else {
+        "With your settings, the agent would have changed nothing, unless the node ran low on memory or CPU.\n".to_owned()
     };
     text += &format!(
         "\n{BOLD}{}{BOLD:#}\n{comparison}\n{}\n",

@@ -466,9 +466,10 @@ fn largest_guest(resource: Resource) -> f64 {
 /// `30.5 cores`, `8192 MiB`.
 fn amount(resource: Resource, value: f64) -> String {
     let rounded = (value * 100.0).round() / 100.0;
-    let number = match rounded < 1e15 {
-        true => rounded.to_string(),
-        false => format!("{value:.1e}"),
+    let number = if rounded < 1e15 {
+        rounded.to_string()
+    } else {
+        format!("{value:.1e}")
     };
     match resource {
         Resource::Cpu => vm_autoscale_model::present::counted(number, "core"),

@@ -54,11 +54,12 @@ impl Series {
             return when.earlier;
         };
         let is_falling = last.at < first.at || last.at > when.later;
-        match is_falling {
-            true if when.later < last.at => when.later,
-            false if when.earlier <= last.at => when.later,
-            _ => when.earlier,
-        }
+        let is_later = if is_falling {
+            when.later < last.at
+        } else {
+            when.earlier <= last.at
+        };
+        if is_later { when.later } else { when.earlier }
     }
 }
 

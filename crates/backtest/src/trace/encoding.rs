@@ -70,9 +70,10 @@ pub(super) fn decode(bytes: Vec<u8>) -> Result<String, TraceError> {
     if head(&text).any(|(_, line)| line.starts_with('│')) {
         text = replaced(text, "│", b'|');
     }
-    match text.trim_start().is_empty() {
-        true => Err(TraceError::EmptyFile),
-        false => Ok(text),
+    if text.trim_start().is_empty() {
+        Err(TraceError::EmptyFile)
+    } else {
+        Ok(text)
     }
 }
 
@@ -100,9 +101,10 @@ fn replaced(text: String, from: &str, to: u8) -> String {
     let (mut bytes, from) = (text.into_bytes(), from.as_bytes());
     let (mut read, mut written) = (first, first);
     while let Some(&byte) = bytes.get(read) {
-        let (byte, length) = match byte == from[0] && bytes[read..].starts_with(from) {
-            true => (to, from.len()),
-            false => (byte, 1),
+        let (byte, length) = if byte == from[0] && bytes[read..].starts_with(from) {
+            (to, from.len())
+        } else {
+            (byte, 1)
         };
         bytes[written] = byte;
         (read, written) = (read + length, written + 1);

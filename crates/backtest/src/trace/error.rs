@@ -26,10 +26,6 @@ impl fmt::Display for Place {
 
 /// The reason why a trace cannot be read. Each message follows the name of the file.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
-#[allow(
-    missing_docs,
-    reason = "the message describes a variant and its fields"
-)]
 pub enum TraceError {
     #[error("{0}")]
     Io(String),

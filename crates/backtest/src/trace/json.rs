@@ -40,9 +40,10 @@ pub(super) fn read(text: &str, collector: &mut Collector) -> Result<(), TraceErr
     for document in serde_json::Deserializer::from_str(documents(text)).into_iter() {
         reader.read(document.map_err(invalid)?, 0)?;
     }
-    match reader.keys.is_empty() || reader.section.is_some() {
-        true => Ok(()),
-        false => Err(TraceError::NoTimeColumn),
+    if reader.keys.is_empty() || reader.section.is_some() {
+        Ok(())
+    } else {
+        Err(TraceError::NoTimeColumn)
     }
 }
 

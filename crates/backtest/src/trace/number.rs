@@ -70,10 +70,13 @@ impl Numbers {
             ([Some(point), None], _) => (point, Some(DecimalMark::Point)),
             ([None, Some(comma)], _) => (comma, Some(DecimalMark::Comma)),
             ([Some(point), Some(comma)], _) if point == comma => (point, None),
-            ([Some(point), Some(comma)], _) if is_small => match point < comma {
-                true => (point, Some(DecimalMark::Point)),
-                false => (comma, Some(DecimalMark::Comma)),
-            },
+            ([Some(point), Some(comma)], _) if is_small => {
+                if point < comma {
+                    (point, Some(DecimalMark::Point))
+                } else {
+                    (comma, Some(DecimalMark::Comma))
+                }
+            }
             ([Some(point), _], Some(DecimalMark::Point)) => (point, None),
             ([_, Some(comma)], Some(DecimalMark::Comma)) => (comma, None),
             (_, None) => {

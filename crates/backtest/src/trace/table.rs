@@ -60,9 +60,10 @@ impl Start {
                 {
                     continue;
                 }
-                let header = match is_numbered {
-                    true => numbered_header(&row, options),
-                    false => header(&row, options),
+                let header = if is_numbered {
+                    numbered_header(&row, options)
+                } else {
+                    header(&row, options)
                 };
                 let Some(header) = header else { continue };
                 // A title can look like a header: `Date;2026-12-31`, `CPU over time`, `# time, CPU and memory`.
@@ -200,11 +201,12 @@ fn add_units(header: &mut Header, row: &StringRecord) {
     for (column, name) in header.names.iter_mut().enumerate().take(row.len()) {
         let unit = cell(row, column).trim_matches(['(', ')', '[', ']']);
         let word = unit.to_lowercase();
-        let is_unit = match column == header.time {
-            true => TimeUnit::named(&word).is_some(),
-            false => Resource::ALL
+        let is_unit = if column == header.time {
+            TimeUnit::named(&word).is_some()
+        } else {
+            Resource::ALL
                 .iter()
-                .any(|resource| Unit::named(*resource, unit).is_some()),
+                .any(|resource| Unit::named(*resource, unit).is_some())
         };
         if is_unit && !names::words(name).contains(&word) {
             *name = format!("{name} ({unit})");

@@ -69,9 +69,10 @@ impl<'a> Times<'a> {
             place,
             got: text.to_owned(),
         };
-        let cell = match text.contains(':') {
-            true => Cell::Invalid,
-            false => numbers.read(place, text, false),
+        let cell = if text.contains(':') {
+            Cell::Invalid
+        } else {
+            numbers.read(place, text, false)
         };
         let (value, unit) = match cell {
             Cell::Number(value, "") => (value, self.unit(place, text, value, named)?),

@@ -163,9 +163,10 @@ fn text_for(
     // `pct` refuses the value 0 for a running container, so a release deletes the option. The effect is the same.
     let cpulimit = SizeOption::Cpulimit.name();
     let is_deleted = VmConfig::has_options(&text, &[("delete", cpulimit.to_owned())]);
-    match *occasion == Occasion::Release && facts.baseline.had_zero_cpulimit() && is_deleted {
-        true => VmConfig::text_with(&text, cpulimit, 0),
-        false => text,
+    if *occasion == Occasion::Release && facts.baseline.had_zero_cpulimit() && is_deleted {
+        VmConfig::text_with(&text, cpulimit, 0)
+    } else {
+        text
     }
 }
 

@@ -22,9 +22,12 @@ impl<T: Scalar> Scalar for Bound<T> {
         if !text.ends_with('%') {
             // A smaller number is no usual percentage.
             let may_lack_sign = text.parse::<u32>().is_ok_and(|number| number >= 25);
-            let with_percentage = |hint: String| match may_lack_sign {
-                true => format!("{hint}, or {text}% for a percentage"),
-                false => hint,
+            let with_percentage = |hint: String| {
+                if may_lack_sign {
+                    format!("{hint}, or {text}% for a percentage")
+                } else {
+                    hint
+                }
             };
             return T::read(text)
                 .map(Self::Size)

@@ -31,9 +31,10 @@ fn read<T: Scalar + Copy + PartialOrd>(
     if least > most {
         return Err(Some(format!("write {}..{}", most.show(), least.show())));
     }
-    match bounds.contains(&least) && bounds.contains(&most) {
-        true => Ok(Some(Span { least, most })),
-        false => Err(None),
+    if bounds.contains(&least) && bounds.contains(&most) {
+        Ok(Some(Span { least, most }))
+    } else {
+        Err(None)
     }
 }
 

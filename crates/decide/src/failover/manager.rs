@@ -129,9 +129,12 @@ impl<'c, 'a> Manager<'c, 'a> {
             .max_by_key(peers)
             .filter(|place| peers(place) > 0);
         let scores = self.scores(usage);
-        let better = |a: usize, b: usize| match scores[b] > scores[a] + ROUNDING {
-            true => b,
-            false => a,
+        let better = |a: usize, b: usize| {
+            if scores[b] > scores[a] + ROUNDING {
+                b
+            } else {
+                a
+            }
         };
         let best = with_peers.or(allowed.into_iter().reduce(better))?;
         // For `dynamic`, a guest that is asked to stop is part of the measured load (Usage.pm: add_service_usage).

@@ -150,9 +150,10 @@ fn arrival<'a>(
 ) -> Footprint<'a> {
     let [from, to] = [from, to].map(|node| &cluster.facts.nodes[node]);
     let footprint = Footprint::arrival(guest, to.agent.is_ok() && from.agent == to.agent);
-    match guest.makes_room_on.contains(&to.name) {
-        true => footprint.after_making_room(),
-        false => footprint,
+    if guest.makes_room_on.contains(&to.name) {
+        footprint.after_making_room()
+    } else {
+        footprint
     }
 }
 

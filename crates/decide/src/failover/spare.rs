@@ -31,9 +31,10 @@ pub(super) fn spare(cluster: &Cluster<'_>) -> Option<MoreGuests> {
         let answer = |lost| cluster.takeover(lost, Scope::Ha, false).answer;
         (0..facts.nodes.len()).all(|lost| answer(lost) != FailoverAnswer::No)
     };
-    let count = match survives(&0) {
-        true => Vec::from_iter(1..=new.len()).partition_point(survives),
-        false => 0,
+    let count = if survives(&0) {
+        Vec::from_iter(1..=new.len()).partition_point(survives)
+    } else {
+        0
     };
     let nodes = facts.nodes.iter().map(|node| MoreOnNode {
         node: node.name.clone(),

@@ -206,9 +206,10 @@ impl Forecast {
         rises.sort_by_key(|(quarter, _)| *quarter);
         let describe = |(quarter, expected)| KnownPeak {
             at: clock(quarter),
-            days: match quarter < QUARTERS {
-                true => Days::WEEKDAYS.to_string(),
-                false => Days::WEEKEND.to_string(),
+            days: if quarter < QUARTERS {
+                Days::WEEKDAYS.to_string()
+            } else {
+                Days::WEEKEND.to_string()
             },
             needs: resource.amount(expected),
             followed: true,
@@ -220,10 +221,11 @@ impl Forecast {
     fn expected_rise(&self, quarter: u32) -> Option<Size> {
         // Midnight follows the last quarter of the same kind of day.
         let previous = quarter - quarter % QUARTERS + (quarter + QUARTERS - 1) % QUARTERS;
-        let before = match self.quarters.contains_key(&previous) {
-            true => self.expected(previous)?,
+        let before = if self.quarters.contains_key(&previous) {
+            self.expected(previous)?
+        } else {
             // The agent has never measured the VM at that time.
-            false => Size::ZERO,
+            Size::ZERO
         };
         self.expected(quarter).filter(|need| *need > before * RISE)
     }
@@ -242,9 +244,10 @@ fn grows_at(observation: &Observation<'_>, size: Size) -> Size {
 fn size_for(observation: &Observation<'_>, expected: Size) -> Size {
     let (has, size) = (observation.allocation, with_headroom(observation, expected));
     let grows_at = grows_at(observation, has);
-    match expected < grows_at {
-        true => size.min(has),
-        false => size.max(has + (has - grows_at)),
+    if expected < grows_at {
+        size.min(has)
+    } else {
+        size.max(has + (has - grows_at))
     }
 }
 

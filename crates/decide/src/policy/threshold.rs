@@ -88,14 +88,15 @@ impl Policy for Threshold {
         let wanted = wanted.clamp(observation.min.min(observation.max), observation.max);
         let (least, most) = self.stabilize(observation, wanted);
         let before = self.at_start_of_period(observation);
-        let amount = match wanted > observation.allocation {
-            // A VM that is under pressure does not wait for the window. For memory, the rate does not apply either.
-            true if observation.under_pressure && observation.resource == Resource::Memory => {
-                wanted
-            }
-            true if observation.under_pressure => at_most_up(observation, before, wanted),
-            true => at_most_up(observation, before, least).max(observation.allocation),
-            false => at_most_down(observation, before, most).min(observation.allocation),
+        // A VM that is under pressure does not wait for the window. For memory, the rate does not apply either.
+        let amount = if wanted <= observation.allocation {
+            at_most_down(observation, before, most).min(observation.allocation)
+        } else if !observation.under_pressure {
+            at_most_up(observation, before, least).max(observation.allocation)
+        } else if observation.resource == Resource::Memory {
+            wanted
+        } else {
+            at_most_up(observation, before, wanted)
         };
         Want {
             amount,
@@ -280,11 +281,13 @@ fn by_thresholds(observation: &Observation<'_>, usage: Size, fraction: f64) -> (
         }
         let less = raised_to(observation.resource, less, needed);
         let shrinks = less < size - step(observation.resource) * 0.5;
-        match shrinks {
-            true => (less, reason),
+        if shrinks {
+            (less, reason)
+        } else if needed <= size * 0.5 {
             // A CPU limit of about one core has no whole step left.
-            false if needed <= size * 0.5 => (needed, reason),
-            false => (observation.allocation, reason),
+            (needed, reason)
+        } else {
+            (observation.allocation, reason)
         }
     } else {
         (observation.allocation, Reason::Fits)

@@ -125,10 +125,12 @@ impl Display for MoreGuests {
             1 => write!(f, "1 more guest of {each} fits")?,
             count => write!(f, "{count} more guests of {each} fit")?,
         }
-        f.write_str(match self.keeps_failover_capacity {
-            _ if self.at_safe_limit => " within the safe limit of overcommit.",
-            true => ", with memory kept free for a failover.",
-            false => " if all guests have their recommended sizes.",
+        f.write_str(if self.at_safe_limit {
+            " within the safe limit of overcommit."
+        } else if self.keeps_failover_capacity {
+            ", with memory kept free for a failover."
+        } else {
+            " if all guests have their recommended sizes."
         })
     }
 }
@@ -136,9 +138,10 @@ impl Display for MoreGuests {
 impl Takeover {
     /// The answer in words, or `unknown`.
     pub fn words(&self) -> &'static str {
-        match self.unknown {
-            true => "unknown",
-            false => self.answer.words(),
+        if self.unknown {
+            "unknown"
+        } else {
+            self.answer.words()
         }
     }
 
@@ -225,20 +228,22 @@ impl Failover {
     /// The warning about a `node` that stays offline.
     pub fn offline_warning(&self, node: &NodeName) -> String {
         let loses_quorum = |loss: &NodeLoss| loss.all.obstacle == Some(FailoverObstacle::Quorum);
-        match self.nodes.iter().any(loses_quorum) {
-            true => format!(
+        if self.nodes.iter().any(loses_quorum) {
+            format!(
                 "node {node} is still offline; the cluster can lose its quorum if another node fails"
-            ),
-            false => format!("node {node} is still offline"),
+            )
+        } else {
+            format!("node {node} is still offline")
         }
     }
 
     /// The placement of the HA guests, or that of all guests if only these overfill a node.
     fn moves_of(&self, loss: &NodeLoss) -> Option<String> {
         let only_all_lack = !loss.ha.fails() && loss.all.fails() && loss.all.lacks_mib > Mib::ZERO;
-        let (guests, moves) = match self.ha_guests == 0 || only_all_lack {
-            true => ("All guests", loss.all.moves()),
-            false => ("HA guests", loss.ha.moves()),
+        let (guests, moves) = if self.ha_guests == 0 || only_all_lack {
+            ("All guests", loss.all.moves())
+        } else {
+            ("HA guests", loss.ha.moves())
         };
         (!moves.is_empty()).then(|| format!("{guests} of {}: {moves}.", loss.node))
     }
@@ -251,9 +256,10 @@ impl Failover {
         let Some((node, takeover)) = self.worst() else {
             return String::new();
         };
-        let except = match self.nodes.iter().all(|loss| loss.ha.stays_down.is_empty()) {
-            true => "",
-            false => " HA rules keep some of them down.",
+        let except = if self.nodes.iter().all(|loss| loss.ha.stays_down.is_empty()) {
+            ""
+        } else {
+            " HA rules keep some of them down."
         };
         match takeover.answer {
             _ if takeover.unknown => {
@@ -305,9 +311,10 @@ impl Failover {
             Mib::ZERO => format!("{to} close the gap"),
             remains => format!("{to} narrow the gap to {}", rounded_up(remains)),
         };
-        let second = match opt_in.is_empty() {
-            true => format!("{goal}, set these guests to their recommended sizes"),
-            false => "Also set these guests to their recommended sizes".to_owned(),
+        let second = if opt_in.is_empty() {
+            format!("{goal}, set these guests to their recommended sizes")
+        } else {
+            "Also set these guests to their recommended sizes".to_owned()
         };
         let first = format!("{goal}, let the agent reclaim memory from these VMs");
         let steps = [("manage", opt_in, first), ("rightsize", smaller, second)];

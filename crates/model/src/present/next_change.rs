@@ -237,9 +237,10 @@ pub fn outlook(
         None => format!("usage stays the same: {}", next_shrink(guest, next, now)),
     });
     let all: Vec<String> = [grows, below, shrinks].into_iter().flatten().collect();
-    match all.is_empty() {
-        true => format!("the need or a limit changes; until then the {guest} keeps its size"),
-        false => all.join("; "),
+    if all.is_empty() {
+        format!("the need or a limit changes; until then the {guest} keeps its size")
+    } else {
+        all.join("; ")
     }
 }
 

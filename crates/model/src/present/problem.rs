@@ -57,13 +57,12 @@ pub fn killed_vm(name: &VmName, at: Moment, is_certain: bool) -> String {
         "" => "this VM",
         name => name,
     };
-    match is_certain {
-        true => {
-            format!("the node ran out of memory at {at}, and its OOM killer ended the QEMU of {vm}")
-        }
-        false => format!(
+    if is_certain {
+        format!("the node ran out of memory at {at}, and its OOM killer ended the QEMU of {vm}")
+    } else {
+        format!(
             "the node ran out of memory at {at}, and its OOM killer ended the QEMU of {vm}, or of another VM that stopped at the same time"
-        ),
+        )
     }
 }
 
@@ -248,11 +247,12 @@ impl GuestNeed {
         let (resource, cut) = *self.starved_after_rightsize(now).first()?;
         let (guest, vm) = (self.kind.noun(), self.vmid);
         let [from, to] = [cut.from, cut.to].map(|size| resource.amount(size));
-        let what = match cut.pending {
-            true => format!(
+        let what = if cut.pending {
+            format!(
                 "would be starved of {resource} after its next start: `rightsize` has a pending change"
-            ),
-            false => format!("is starved of {resource}, and `rightsize` reduced it"),
+            )
+        } else {
+            format!("is starved of {resource}, and `rightsize` reduced it")
         };
         Some(format!(
             "the {guest} {what} from {from} to {to}; `vm-autoscale rightsize {vm} --undo` restores the previous size"

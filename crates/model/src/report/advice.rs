@@ -122,9 +122,10 @@ impl GuestNeed {
                     .pressure_events
                     .iter()
                     .any(|pressure_event| pressure_event.size >= cut.to);
-            let is_reversed = match cut.pending {
-                true => need.is_starved() || is_outgrown,
-                false => need.is_starved() && now.since(done.at) <= RIGHTSIZE_WATCHED,
+            let is_reversed = if cut.pending {
+                need.is_starved() || is_outgrown
+            } else {
+                need.is_starved() && now.since(done.at) <= RIGHTSIZE_WATCHED
             };
             is_reversed.then_some((resource, cut))
         };
@@ -167,8 +168,9 @@ pub fn grow_command(kind: GuestKind, vm: VmId, maximums: &[Amount]) -> String {
     let flags: String = maximums.iter().map(flag).collect();
     // The memory of a container grows without a preparation.
     let is_memory = |maximum: &Amount| maximum.resource() == Resource::Memory;
-    match kind == GuestKind::Lxc && maximums.iter().all(is_memory) {
-        true => format!("vm-autoscale manage {vm}{flags}"),
-        false => format!("vm-autoscale manage {vm}{flags} --prepare"),
+    if kind == GuestKind::Lxc && maximums.iter().all(is_memory) {
+        format!("vm-autoscale manage {vm}{flags}")
+    } else {
+        format!("vm-autoscale manage {vm}{flags} --prepare")
     }
 }

@@ -117,18 +117,18 @@ fn starved(guest: &GuestNeed, now: Moment) -> Option<StarvedGuest> {
                 .has
                 .is_some_and(|has| has <= pressure_event.size * SAME_SIZE);
             // The other events make a managed guest grow.
-            let is_unmet = match guest.managed {
-                true => matches!(
+            let is_unmet = if guest.managed {
+                matches!(
                     pressure_event.kind,
                     PressureKind::OomKill | PressureKind::AtLimit
-                ),
-                false => pressure_event.kind.is_proof(),
+                )
+            } else {
+                pressure_event.kind.is_proof()
             };
-            match lasts {
-                true => {
-                    need.is_starved() && (pressure_event.lasts || pressure_event.last >= now - WEEK)
-                }
-                false => pressure_event.last >= now - WEEK && is_same_size && is_unmet,
+            if lasts {
+                need.is_starved() && (pressure_event.lasts || pressure_event.last >= now - WEEK)
+            } else {
+                pressure_event.last >= now - WEEK && is_same_size && is_unmet
             }
         };
         need.pressure_events.iter().filter(counts)

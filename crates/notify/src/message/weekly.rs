@@ -63,9 +63,10 @@ fn section_text(section: &WeekSection) -> String {
         command,
     } in &section.rows
     {
-        lines.push(match name.is_empty() {
-            true => format!("- {text}"),
-            false => format!("- {name}: {text}"),
+        lines.push(if name.is_empty() {
+            format!("- {text}")
+        } else {
+            format!("- {name}: {text}")
         });
         lines.extend(command.iter().map(|command| format!("    {command}")));
     }

@@ -48,9 +48,10 @@ impl HostMemorySample {
     /// The part of `peak` that the file cache of this reading does not explain.
     fn without_cache(&self, peak: Mib) -> Mib {
         let peak = peak.saturating_sub(self.node_cache);
-        let dropped = match peak.as_f64() >= self.given.as_f64() * NO_FREE_PAGE {
-            true => SMALL_CACHE.min(Mib(self.given.0 / 4)),
-            false => Mib::ZERO,
+        let dropped = if peak.as_f64() >= self.given.as_f64() * NO_FREE_PAGE {
+            SMALL_CACHE.min(Mib(self.given.0 / 4))
+        } else {
+            Mib::ZERO
         };
         peak.saturating_sub(self.guest_cache.saturating_sub(dropped))
     }

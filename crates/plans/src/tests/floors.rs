@@ -106,10 +106,11 @@ proptest! {
         if let Some((percent, is_percentage)) = minimum {
             let own = node.settings.profiles.get_mut("default").unwrap();
             let size = 8192 * percent / 100;
-            (own.memory.min, own.relative.memory_min) = match is_percentage {
-                true => Bound::Percentage(Percentage::try_from(format!("{percent}%")).unwrap()).split(),
-                false => Bound::Size(Mib(size)).split(),
-            };
+            (own.memory.min, own.relative.memory_min) = if is_percentage {
+Bound::Percentage(Percentage::try_from(format!("{percent}%")).unwrap()).split()
+} else {
+Bound::Size(Mib(size)).split()
+};
             floor = floor.max(size);
         }
         if is_listed {

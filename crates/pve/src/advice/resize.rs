@@ -55,9 +55,12 @@ fn memory(config: &VmConfig, size: Mib) -> Vec<Setting> {
     };
     // Proxmox VE refuses a balloon above `memory`. One that pvestatd does not move is the size of the guest.
     let balloon = config.balloon.filter(|_| config.has_balloon());
-    let balloon = balloon.map(|least| match config.auto_ballooning().can_lower() {
-        true => least.min(size),
-        false => size,
+    let balloon = balloon.map(|least| {
+        if config.auto_ballooning().can_lower() {
+            least.min(size)
+        } else {
+            size
+        }
     });
     let mut settings = vec![Setting::new("memory", memory.0)];
     settings.extend(balloon.map(|size| Setting::new("balloon", size.0)));
@@ -84,9 +87,10 @@ pub fn ceiling(
             to.0.saturating_mul(MOST_TIMES),
         ),
     };
-    let wish = match is_fixed {
-        true => old,
-        false => (old as f64 * to.value() / from.value()).ceil() as u64,
+    let wish = if is_fixed {
+        old
+    } else {
+        (old as f64 * to.value() / from.value()).ceil() as u64
     };
     // Each socket gets an equal part.
     let sockets = u64::from(config.sockets.max(1));

@@ -38,9 +38,10 @@ fn of_vm(config: &VmConfig) -> Vec<(&'static str, String)> {
     let (vcpus, memory) = (config.vcpus.unwrap_or(0), config.memory.0);
     // Both providers remove the balloon device unless it has a size.
     let balloon = config.balloon.unwrap_or(config.memory).0;
-    let hotplug = match config.hotplug.is_empty() {
-        true => "0".to_owned(),
-        false => hotplug_words(&config.hotplug),
+    let hotplug = if config.hotplug.is_empty() {
+        "0".to_owned()
+    } else {
+        hotplug_words(&config.hotplug)
     };
     // The value of `args` can hold secrets, so it is ignored and not printed.
     let has_args = config.deflate_on_oom == Some(true) || config.virtio_mem.is_some();
@@ -56,9 +57,10 @@ fn of_vm(config: &VmConfig) -> Vec<(&'static str, String)> {
         }
     };
     // The provider of bpg rejects the word `cloudinit`.
-    let (bpg_hotplug, ignored) = match config.hotplug.contains(&Hotplug::CloudInit) {
-        true => (String::new(), ", hotplug"),
-        false => (format!("hotplug = \"{hotplug}\"\n"), ""),
+    let (bpg_hotplug, ignored) = if config.hotplug.contains(&Hotplug::CloudInit) {
+        (String::new(), ", hotplug")
+    } else {
+        (format!("hotplug = \"{hotplug}\"\n"), "")
     };
     let bpg = format!(
         "{bpg_hotplug}\

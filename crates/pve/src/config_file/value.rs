@@ -52,9 +52,10 @@ pub(super) fn shares(text: &str) -> Result<u32, &'static str> {
 pub(super) fn cpulimit(text: &str) -> Result<Option<Cores>, &'static str> {
     let digit = |c: char| c.is_ascii_digit();
     let expected = "expected a number of cores from 0 to 128";
-    match text.starts_with(digit) && text.ends_with(digit) {
-        true => limit_up_to(text, 128.0, expected),
-        false => Err(expected),
+    if text.starts_with(digit) && text.ends_with(digit) {
+        limit_up_to(text, 128.0, expected)
+    } else {
+        Err(expected)
     }
 }
 
@@ -240,9 +241,10 @@ pub(super) fn list_as_written(text: &str) -> Vec<String> {
 
 /// Parses `tags`: sorted, in lower case, without duplicates.
 pub(super) fn tags(text: &str) -> Result<Vec<String>, &'static str> {
-    match list(text).all(is_tag) {
-        true => Ok(well_formed_tags(text)),
-        false => Err("expected a list of tags"),
+    if list(text).all(is_tag) {
+        Ok(well_formed_tags(text))
+    } else {
+        Err("expected a list of tags")
     }
 }
 

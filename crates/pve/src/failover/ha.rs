@@ -215,9 +215,10 @@ fn bundles(rules: &[Section<'_>]) -> Vec<BTreeSet<VmId>> {
 /// The guests that the HA manager of this node counts, by the version of its package (its changelog of 5.1.2). Blocks.
 pub fn counted_by_manager(layout: &Layout) -> Option<Counted> {
     Some(
-        match crate::packages::version(layout, "pve-ha-manager")? >= [5, 1, 2] {
-            true => Counted::AllGuests,
-            false => Counted::HaGuests,
+        if crate::packages::version(layout, "pve-ha-manager")? >= [5, 1, 2] {
+            Counted::AllGuests
+        } else {
+            Counted::HaGuests
         },
     )
 }

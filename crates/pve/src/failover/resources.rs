@@ -70,10 +70,12 @@ impl Storage {
         let snippets = property(section.get("content-dirs"), "snippets").unwrap_or("snippets");
         let [path, snippets] = [section.get("path"), snippets].map(|it| it.trim_start_matches('/'));
         Self {
-            nodes: match named.is_empty() {
-                _ if section.is_set("disable") => Nodes::new(),
-                true => all.clone(),
-                false => &named & all,
+            nodes: if section.is_set("disable") {
+                Nodes::new()
+            } else if named.is_empty() {
+                all.clone()
+            } else {
+                &named & all
             },
             is_shared: SHARED.contains(&section.kind) || section.is_set("shared"),
             has_unknown_type: !SHARED.contains(&section.kind)
@@ -267,9 +269,10 @@ fn purpose(text: &str) -> Hookscript {
     let mut code = text
         .lines()
         .filter(|line| !line.trim_start().starts_with('#'));
-    match code.any(|line| line.contains("make-room")) {
-        true => Hookscript::MakesRoom,
-        false => Hookscript::Other,
+    if code.any(|line| line.contains("make-room")) {
+        Hookscript::MakesRoom
+    } else {
+        Hookscript::Other
     }
 }
 

@@ -333,16 +333,18 @@ pub(super) async fn collect(mut connection: Connection<'_>, questions: Questions
         _ => query_memory_size(&mut connection).await,
     };
     let cut_off = connection.is_closed().then_some(CutOff::AtMemory);
-    let vcpus = match questions.vcpus {
-        true => parse_answer(connection.next_query("query-cpus-fast", None).await),
-        false => Err(VCPUS_NOT_ASKED.to_owned()),
+    let vcpus = if questions.vcpus {
+        parse_answer(connection.next_query("query-cpus-fast", None).await)
+    } else {
+        Err(VCPUS_NOT_ASKED.to_owned())
     };
     let cut_off = cut_off.or(connection.is_closed().then_some(CutOff::AtVcpus));
-    let disks: Option<QueryResult<Vec<Disk>>> = match questions.disk_reads {
-        true => Some(parse_answer(
+    let disks: Option<QueryResult<Vec<Disk>>> = if questions.disk_reads {
+        Some(parse_answer(
             connection.next_query("query-blockstats", None).await,
-        )),
-        false => None,
+        ))
+    } else {
+        None
     };
     Answers {
         disk_reads: disks.map(|disks| {

@@ -80,9 +80,10 @@ pub fn latest(
             {
                 found.push(event);
             }
-            match found.len() < search.last {
-                true => ControlFlow::Continue(()),
-                false => ControlFlow::Break(()),
+            if found.len() < search.last {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
             }
         })?;
     }

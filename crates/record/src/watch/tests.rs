@@ -217,9 +217,10 @@ fn the_end_of_a_problem_of_etc_pve_names_its_cause_and_its_duration() {
     ] {
         let mut life = Life::new();
         life.live(1, |life| {
-            life.snapshot.cluster.quorate = match is_lost {
-                true => known(false, life),
-                false => Reading::unknown("no answer"),
+            life.snapshot.cluster.quorate = if is_lost {
+                known(false, life)
+            } else {
+                Reading::unknown("no answer")
             };
         });
         let lines = life.live(1, |life| life.snapshot.cluster.quorate = known(true, life));

@@ -69,9 +69,10 @@ fn half_days_hide_no_nightly_shortage_and_make_none_of_one_night() {
             (span.mean, span.peak) = (4.0, 4.0);
         }
         let half_day = |index: u32| {
-            let (mean, peak) = match is_nightly && index.is_multiple_of(2) {
-                true => (0.7, 4.0),
-                false => (0.4, 0.4),
+            let (mean, peak) = if is_nightly && index.is_multiple_of(2) {
+                (0.7, 4.0)
+            } else {
+                (0.4, 0.4)
             };
             NeedSpan {
                 from: quarter(48 * index),

@@ -116,9 +116,10 @@ impl Memory {
         let dropped = self.read_old_files(wants, capacity - self.cache);
         self.cache += self.old_files;
         let events = (dropped * HIGH_EVENTS_PER_MIB).ceil() as u64;
-        match soft < hard {
-            true => self.high += events,
-            false => self.max += events,
+        if soft < hard {
+            self.high += events
+        } else {
+            self.max += events
         }
         waited += dropped * STALL_S_PER_MIB / dt.max(1e-9);
         if missing > wants.files * 0.05 {
@@ -196,9 +197,10 @@ impl Container {
         let group = group(layout, id);
         fs::create_dir_all(&group).with_context(|| format!("making {}", group.display()))?;
         let memory = number("memory").unwrap_or(512.0);
-        let soft = match spec.soft_limit {
-            true => format!("{}\n", soft_limit(memory as u64)),
-            false => "max\n".to_owned(),
+        let soft = if spec.soft_limit {
+            format!("{}\n", soft_limit(memory as u64))
+        } else {
+            "max\n".to_owned()
         };
         let quota = number("cpulimit").filter(|limit| *limit > 0.0);
         let quota = quota.map_or("max".to_owned(), |limit| {

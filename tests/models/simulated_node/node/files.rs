@@ -301,9 +301,10 @@ fn command_line(vm: &Vm, pidfile: &Path, options: &[&str]) -> String {
 /// The options for the boot memory and the DIMMs (`qemu-server: QemuServer/Memory.pm: config`).
 fn memory_options(machine: &Machine) -> Vec<String> {
     let boot = machine.boot_memory / MIB;
-    let size = match machine.memory_hotplug {
-        true => format!("size={boot},slots=255,maxmem=4194304M"),
-        false => boot.to_string(),
+    let size = if machine.memory_hotplug {
+        format!("size={boot},slots=255,maxmem=4194304M")
+    } else {
+        boot.to_string()
     };
     let mut words = vec!["-m".to_owned(), size];
     for dimm in &machine.dimms {

@@ -289,9 +289,10 @@ fn arguments(
         .filter(|vcpu| vcpu.id.is_none())
         .count();
     // As with KVM, each vCPU has a thread, but only if vCPUs can be plugged: QEMU 7.2 often crashes in that mode.
-    let threads = match at_boot + plugged.clone().count() < most as usize {
-        true => "multi",
-        false => "single",
+    let threads = if at_boot + plugged.clone().count() < most as usize {
+        "multi"
+    } else {
+        "single"
     };
     // On some machines, /dev/kvm opens but boots no guest.
     let kvm = std::env::var_os("VM_AUTOSCALE_KVM");

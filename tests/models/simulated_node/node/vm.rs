@@ -343,17 +343,19 @@ impl Vm {
     /// The largest `memory.current` so far, in bytes.
     pub(crate) fn peak(&self) -> u64 {
         let most = ((self.guest.peak + EMULATOR_MIB) * MIB as f64) as u64 / 4096 * 4096;
-        match self.machine.hugepages || self.machine.prelaunch {
-            true => self.charged(),
-            false => most.max(self.charged()),
+        if self.machine.hugepages || self.machine.prelaunch {
+            self.charged()
+        } else {
+            most.max(self.charged())
         }
     }
 
     /// The memory in huge pages, in bytes.
     pub(crate) fn in_huge_pages(&self) -> u64 {
-        match self.machine.hugepages {
-            true => self.machine.ram(),
-            false => 0,
+        if self.machine.hugepages {
+            self.machine.ram()
+        } else {
+            0
         }
     }
 

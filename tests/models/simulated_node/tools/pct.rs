@@ -238,9 +238,10 @@ fn check(options: &BTreeMap<String, String>) -> Done<()> {
         let why = format!("value may only be {NOTES_MAX} characters long");
         errors.push(("description".to_owned(), why));
     }
-    match errors.is_empty() {
-        true => Ok(()),
-        false => Err(Failure::parameters(errors, EARLY)),
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::parameters(errors, EARLY))
     }
 }
 
@@ -321,9 +322,10 @@ fn set(session: &Session, args: &[String]) -> Done<u8> {
             keys.pending.insert(option, value);
             continue;
         }
-        let output = match running && !FAST.contains(&option.as_str()) {
-            true => group.hotplug(&option, &value),
-            false => Ok(()),
+        let output = if running && !FAST.contains(&option.as_str()) {
+            group.hotplug(&option, &value)
+        } else {
+            Ok(())
         };
         match output {
             Ok(()) => {

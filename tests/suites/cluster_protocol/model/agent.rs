@@ -351,9 +351,10 @@ fn learn(mind: &AgentState, (from, to): (u32, u32), moved: bool, at: u8) -> Phas
         to,
         reason: vm_autoscale_model::Reason::Fits,
     };
-    let outcome = match moved {
-        true => Outcome::Applied,
-        false => Outcome::Skipped("refused".to_owned().into()),
+    let outcome = if moved {
+        Outcome::Applied
+    } else {
+        Outcome::Skipped("refused".to_owned().into())
     };
     let now = Reading::known(to, time(at), Source::Qemu);
     let done = ChangeResult {

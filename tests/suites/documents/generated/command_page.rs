@@ -100,9 +100,10 @@ fn default(arg: &Arg) -> String {
     let values = arg.get_default_values().iter();
     let values: Vec<_> = values.map(|value| value.to_string_lossy()).collect();
     let is_shown = arg.get_action().takes_values() && !arg.is_hide_default_value_set();
-    match is_shown && !values.is_empty() {
-        true => format!("Default: {}.\n", bold(&values.join(" "))),
-        false => String::new(),
+    if is_shown && !values.is_empty() {
+        format!("Default: {}.\n", bold(&values.join(" ")))
+    } else {
+        String::new()
     }
 }
 

@@ -92,9 +92,12 @@ fn explained(lines: &[String]) -> String {
 
 /// `line` with the paths on a node of the pages that it names.
 fn installed(line: &str) -> String {
-    let words = line.split(' ').map(|word| match word.starts_with("docs/") {
-        true => format!("{INSTALLED}{word}"),
-        false => word.to_owned(),
+    let words = line.split(' ').map(|word| {
+        if word.starts_with("docs/") {
+            format!("{INSTALLED}{word}")
+        } else {
+            word.to_owned()
+        }
     });
     words.collect::<Vec<_>>().join(" ")
 }

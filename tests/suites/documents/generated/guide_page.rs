@@ -88,9 +88,10 @@ fn link_text(link: &str, target: &str) -> String {
         Some(file) => file.to_owned(),
         None => format!("docs/{file}"),
     };
-    match file.ends_with(link) && !target.contains("://") {
-        true => bold(&format!("{INSTALLED}{file}")),
-        false => words(link),
+    if file.ends_with(link) && !target.contains("://") {
+        bold(&format!("{INSTALLED}{file}"))
+    } else {
+        words(link)
     }
 }
 

@@ -69,9 +69,10 @@ pub(crate) fn raw(node: &Node, method: &str, path: &str, headers: &[&str]) -> (u
 /// A whole answer with its header.
 pub(crate) fn whole(node: &Node, method: &str, path: &str, body: &str, headers: &[&str]) -> String {
     let mut stream = connect(node);
-    let host = match headers.iter().any(|line| line.starts_with("Host")) {
-        true => "",
-        false => "Host: localhost\r\n",
+    let host = if headers.iter().any(|line| line.starts_with("Host")) {
+        ""
+    } else {
+        "Host: localhost\r\n"
     };
     let more: String = headers.iter().map(|line| format!("{line}\r\n")).collect();
     let length = body.len();

@@ -100,12 +100,11 @@ fn work_through(row: &str, expected: &[String]) -> Vec<String> {
             unread.repair();
         }
         // If the fault killed the agent, systemd starts it again. The sizes of the VMs at that point depend on timing.
-        let outcome = match daemon.is_alive() {
-            true => outcome.as_cell(expected.get(at)),
-            false => {
-                daemon = node.daemon();
-                STOPPED.to_owned()
-            }
+        let outcome = if daemon.is_alive() {
+            outcome.as_cell(expected.get(at))
+        } else {
+            daemon = node.daemon();
+            STOPPED.to_owned()
         };
         check_promises(&node, &mut daemon, &name);
         check_recovery(&node, &name);

@@ -246,12 +246,13 @@ fn make(damage: Damage, whole: &[u8], path: &Path) {
         Damage::Binary => (0..4096_u32).map(|n| (n * 167 % 256) as u8).collect(),
         Damage::Words => b"this text belongs into another file\n".to_vec(),
         Damage::Nines => digits(&|_, c| if c.is_ascii_digit() { '9' } else { c }.to_string()),
-        Damage::Negative => digits(
-            &|before, c| match c.is_ascii_digit() && !before.is_ascii_digit() {
-                true => format!("-{c}"),
-                false => c.to_string(),
-            },
-        ),
+        Damage::Negative => digits(&|before, c| {
+            if c.is_ascii_digit() && !before.is_ascii_digit() {
+                format!("-{c}")
+            } else {
+                c.to_string()
+            }
+        }),
         Damage::Forbidden => whole.to_vec(),
     };
     fs::write(path, content).unwrap();

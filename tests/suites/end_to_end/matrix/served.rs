@@ -55,9 +55,10 @@ impl fmt::Display for Served {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let word = |whom| Whom::WORDS.iter().find(|(known, _)| *known == whom);
         let word = |whom| word(whom).map_or("", |(_, word)| word);
-        match self.cpu == self.memory {
-            true => f.write_str(word(self.cpu)),
-            false => write!(f, "{}/{}", word(self.cpu), word(self.memory)),
+        if self.cpu == self.memory {
+            f.write_str(word(self.cpu))
+        } else {
+            write!(f, "{}/{}", word(self.cpu), word(self.memory))
         }
     }
 }

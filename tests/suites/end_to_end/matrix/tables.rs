@@ -52,9 +52,10 @@ pub(super) fn check_page(found: &Rows, page: &Rows, columns: &str) {
     );
     for (row, outcomes) in found {
         let known = page.get(row).map_or(&[][..], Vec::as_slice);
-        let reached = match time_is_over() {
-            true => known.len().min(outcomes.len()),
-            false => known.len(),
+        let reached = if time_is_over() {
+            known.len().min(outcomes.len())
+        } else {
+            known.len()
         };
         let known = &known[..reached];
         assert_eq!(
@@ -120,9 +121,12 @@ fn counted(text: &str) -> String {
     });
     // Four of them stand in the table that explains the words.
     let count = outcomes.count() - words.len();
-    let line = |line: &str| match line.starts_with(COUNT) {
-        true => format!("{COUNT}{count} outcomes.\n"),
-        false => format!("{line}\n"),
+    let line = |line: &str| {
+        if line.starts_with(COUNT) {
+            format!("{COUNT}{count} outcomes.\n")
+        } else {
+            format!("{line}\n")
+        }
     };
     text.lines().map(line).collect()
 }

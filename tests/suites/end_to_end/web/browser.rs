@@ -108,9 +108,10 @@ impl Browser {
         let mut body = vec![0; length];
         reader.read_exact(&mut body).unwrap();
         let value = serde_json::from_slice::<Value>(&body).unwrap()["value"].clone();
-        match head.contains(" 200 ") {
-            true => Ok(value),
-            false => Err(value),
+        if head.contains(" 200 ") {
+            Ok(value)
+        } else {
+            Err(value)
         }
     }
 

@@ -484,9 +484,10 @@ impl Guest {
 
     /// The memory that the guest needs without a rise.
     pub fn need_at_rest(&self) -> i64 {
-        match self.is_container() {
-            true => self.base,
-            false => self.base + Self::kernel(self.memory),
+        if self.is_container() {
+            self.base
+        } else {
+            self.base + Self::kernel(self.memory)
         }
     }
 
@@ -509,9 +510,10 @@ impl Guest {
                  rootfs: local-lvm:vm-{id}-disk-0,size=8G\nswap: 0\n{tags}"
             );
         }
-        let args = match self.deflates_on_oom {
-            true => "args: -global virtio-balloon-pci.deflate-on-oom=on\n",
-            false => "",
+        let args = if self.deflates_on_oom {
+            "args: -global virtio-balloon-pci.deflate-on-oom=on\n"
+        } else {
+            ""
         };
         // A copy has the creation time of its source. Only these VMs are copied.
         let meta = if self.tag == Some(PREPARING) || self.sibling.is_some() {

@@ -95,9 +95,10 @@ fn guest(rng: &mut Rng, id: u32, is_elsewhere: bool, at: u32) -> (Guest, Option<
     let (is_windows, is_managed) = (rng.u32(..10) == 0, rng.u32(..8) > 0);
     let base = rng.i64(500..=memory * 2 / 5);
     let rise = (rng.u32(..3) == 0).then(|| Event {
-        at: match is_elsewhere {
-            true => at + rng.u32(150..600),
-            false => at - 200 + rng.u32(..600),
+        at: if is_elsewhere {
+            at + rng.u32(150..600)
+        } else {
+            at - 200 + rng.u32(..600)
         },
         what: What::Rise {
             vm: id,
@@ -129,11 +130,12 @@ fn guest(rng: &mut Rng, id: u32, is_elsewhere: bool, at: u32) -> (Guest, Option<
         cap: None,
         base,
         files: rng.choice([memory / 2, memory * 2, memory * 2]).unwrap(),
-        begins: match is_elsewhere {
-            true => Begins::Elsewhere {
+        begins: if is_elsewhere {
+            Begins::Elsewhere {
                 reduced_to: is_reduced.then_some(base + Guest::kernel(memory) + 1024),
-            },
-            false => Begins::Running,
+            }
+        } else {
+            Begins::Running
         },
     };
     (guest, rise)

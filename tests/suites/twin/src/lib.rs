@@ -5,7 +5,6 @@
 //! [`rates`] have days of their own. See docs/dev/twin.md.
 
 #![allow(
-    missing_docs,
     clippy::unwrap_used,
     reason = "only tests use this library; what fails here fails the test"
 )]
@@ -84,9 +83,10 @@ pub fn shortest(day: &Day, mut fails: impl FnMut(&Day) -> bool) -> Day {
             let mut shorter = day.clone();
             let end = (first + length).min(day.events.len());
             shorter.events.drain(first..end);
-            match fails(&shorter) {
-                true => day = shorter,
-                false => first = end,
+            if fails(&shorter) {
+                day = shorter
+            } else {
+                first = end
             }
         }
         if length == 1 && count == day.events.len() {

@@ -109,9 +109,10 @@ impl fmt::Display for Summary<'_> {
             |kind: Kind| kind.is_host_kill() || kind.is_guest_kill() || kind == Kind::WorseDay;
         for kind in kinds.iter().filter(|kind| !has_row(**kind)) {
             let count = |findings: &Findings| findings.count(|other| other == *kind);
-            match kind.is_loss() {
-                true => self.both(f, &format!("{kind:?}"), count)?,
-                false => self.sum(f, &format!("{kind:?}"), |run| count(&run.with_agent))?,
+            if kind.is_loss() {
+                self.both(f, &format!("{kind:?}"), count)?
+            } else {
+                self.sum(f, &format!("{kind:?}"), |run| count(&run.with_agent))?
             }
         }
         self.sum(f, "rises", |run| run.with_agent.rises.len())?;

@@ -89,9 +89,10 @@ impl Guest {
 
     /// Continues a boot for `dt` seconds. Windows writes zeroes to all its memory before its driver loads.
     pub(super) fn boot(&mut self, machine: &mut Machine, dt: f64) {
-        let zeroed = match self.is_windows {
-            true => self.total(machine),
-            false => 0.0,
+        let zeroed = if self.is_windows {
+            self.total(machine)
+        } else {
+            0.0
         };
         let Phase::Booting { left_s, touched } = &mut self.phase else {
             return;

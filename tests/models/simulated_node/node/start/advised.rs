@@ -201,9 +201,10 @@ fn arguments(config: &Config, machine: &Machine) -> Vec<String> {
     let first = if one_by_one { 1 } else { machine.vcpus.len() };
     let (sockets, cores) = (machine.sockets, machine.cores);
     let boot = machine.boot_memory / MIB;
-    let memory = match machine.memory_hotplug {
-        true => format!("size={boot},slots=255,maxmem=65536M"),
-        false => boot.to_string(),
+    let memory = if machine.memory_hotplug {
+        format!("size={boot},slots=255,maxmem=65536M")
+    } else {
+        boot.to_string()
     };
     let smp = format!(
         "{first},sockets={sockets},cores={cores},maxcpus={}",
@@ -287,9 +288,10 @@ fn qemu(arguments: &[String]) -> Result<(), String> {
     // A QEMU that refused the start does not read its input.
     child.stdin.take().unwrap().write_all(orders).ok();
     let output = child.wait_with_output().map_err(|e| e.to_string())?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(String::from_utf8_lossy(&output.stderr).into_owned())
     }
 }
 

@@ -111,9 +111,10 @@ pub(super) fn check_numa(config: &Config) -> Result<()> {
     }
     let sockets = number(config, "sockets").unwrap_or(1).max(1);
     let gigantic = config.get("hugepages").is_some_and(|size| size == "1024");
-    let fixed = match hotplugs(config, "memory") {
-        true => STATIC_MIB * if gigantic { sockets } else { 1 },
-        false => memory_mib(config),
+    let fixed = if hotplugs(config, "memory") {
+        STATIC_MIB * if gigantic { sockets } else { 1 }
+    } else {
+        memory_mib(config)
     };
     let mut total = None;
     for node in 0..8 {

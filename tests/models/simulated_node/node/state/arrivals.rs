@@ -146,9 +146,10 @@ impl Node {
         let is_container = self.is_container(id);
         let service = format!("{}:{id}", if is_container { "ct" } else { "vm" });
         let is_here = is_container || self.config_file(id).exists();
-        let node = match is_here {
-            true => self.scenario.node.name.clone(),
-            false => self.elsewhere(id)?.0,
+        let node = if is_here {
+            self.scenario.node.name.clone()
+        } else {
+            self.elsewhere(id)?.0
         };
         self.ha.set(&service, &node, state, target);
         if !is_here || self.vms.contains_key(&id) || self.containers.contains_key(&id) {

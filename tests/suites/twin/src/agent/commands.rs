@@ -195,9 +195,10 @@ impl CommandRun<'_, '_> {
     /// The executor watches a container under a lower soft limit first, and gives up if its programs do not fit.
     fn try_soft_limit(&self, size: Mib) -> Result<(), String> {
         let vm = self.world.vm(self.id);
-        match vm.container.is_some() && vm.need() > size.0 as i64 {
-            true => Err(format!("the container needs more than {size}")),
-            false => Ok(()),
+        if vm.container.is_some() && vm.need() > size.0 as i64 {
+            Err(format!("the container needs more than {size}"))
+        } else {
+            Ok(())
         }
     }
 

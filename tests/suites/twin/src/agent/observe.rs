@@ -187,12 +187,13 @@ fn running<'a>(vm: &'a Vm<'_>, now: u32) -> Option<&'a Qemu> {
 
 /// The CPU usage of a guest that has `cores`, in the time `since` the last tick.
 fn cpu_usage(vm: &Vm<'_>, cores: f64, now: u32, since: Duration) -> Reading<CpuUsage> {
-    let wanted = match vm
+    let wanted = if vm
         .programs()
         .is_some_and(|programs| now < programs.busy_until)
     {
-        true => f64::from(vm.guest.cores * 2),
-        false => 0.3,
+        f64::from(vm.guest.cores * 2)
+    } else {
+        0.3
     };
     let mean = Cores::from_f64(wanted.min(cores));
     let usage = CpuUsage {
@@ -211,9 +212,10 @@ fn cpu_usage(vm: &Vm<'_>, cores: f64, now: u32, since: Duration) -> Reading<CpuU
 fn add_other(host: &mut HostView, unselected: &mut Unselected, vm: &Vm<'_>, qemu: &Qemu, now: u32) {
     let (config, resident, uptime) = (&vm.config, mib(vm.resident()), uptime(qemu, now));
     let arrives = matches!(vm.place, Place::Arriving { .. });
-    let takes_all = match arrives {
-        true => config.auto_ballooning().can_lower() || resident > config.memory_given() + Mib(512),
-        false => config.is_windows() && span(uptime) < MemoryDemand::BOOT,
+    let takes_all = if arrives {
+        config.auto_ballooning().can_lower() || resident > config.memory_given() + Mib(512)
+    } else {
+        config.is_windows() && span(uptime) < MemoryDemand::BOOT
     };
     let size = if takes_all {
         config.memory

@@ -109,9 +109,10 @@ impl Draw {
 
     pub(super) fn rise(&mut self, at: u32, guest: &Guest) {
         let vm = guest.id;
-        let percent = match guest.may_grow() && self.chance(60) {
-            true => self.rng.i64(120..=175),
-            false => self.rng.i64(45..=95),
+        let percent = if guest.may_grow() && self.chance(60) {
+            self.rng.i64(120..=175)
+        } else {
+            self.rng.i64(45..=95)
         };
         // The kernel fills most of a very small VM.
         if guest.memory * percent / 100 <= guest.need_at_rest() {
@@ -151,9 +152,10 @@ impl Draw {
             backup, backup, NoQuorum, NoQuorum, HaFreeze, SlowQm, FailingQm, Overload, AgentDown,
             Pause,
         ]);
-        let lasts = match trouble == AgentDown && self.chance(60) {
-            true => 2,
-            false => self.rng.u32(60..1800),
+        let lasts = if trouble == AgentDown && self.chance(60) {
+            2
+        } else {
+            self.rng.u32(60..1800)
         };
         self.add(at, What::Trouble { trouble, lasts });
     }

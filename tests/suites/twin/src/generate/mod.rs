@@ -136,9 +136,12 @@ pub fn day_at(seed: u64, ratio: f64, protection: Protection) -> Day {
     let mut rng = Rng::with_seed(seed);
     let draw = || {
         let mut day = with_virtio_mem(&Draw::day(seed, rng.fork(), Some(100)));
-        let memory = |guest: &Guest| match guest.is_container() {
-            true => guest.base,
-            false => (day.largest_size(guest) as f64 / ratio) as i64,
+        let memory = |guest: &Guest| {
+            if guest.is_container() {
+                guest.base
+            } else {
+                (day.largest_size(guest) as f64 / ratio) as i64
+            }
         };
         day.memory = OWN_USE + RESERVE + day.guests_that_run().map(memory).sum::<i64>();
         protect(&mut day, protection);
@@ -269,12 +272,14 @@ impl Draw {
                 .chance(ballooned)
                 .then_some((base + 1024).max(memory / 4));
             let is_reduced = tag.is_some() && self.chance(70);
-            let begins = match index < running {
-                true => Begins::Running,
-                false if self.chance(55) => Begins::Stopped,
-                false => Begins::Elsewhere {
+            let begins = if index < running {
+                Begins::Running
+            } else if self.chance(55) {
+                Begins::Stopped
+            } else {
+                Begins::Elsewhere {
                     reduced_to: is_reduced.then_some(memory / 2),
-                },
+                }
             };
             let guest = Guest {
                 id: 101 + index,

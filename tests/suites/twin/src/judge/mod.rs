@@ -369,9 +369,10 @@ impl Judge {
             let is_calm = other.config.lock.is_none() && !world.past().any(has_risen);
             let least = other.guest.balloon.unwrap_or(other.configured_size / 4);
             let keeps = (other.need() * 5 / 4 + 1024).max(least);
-            match other.is_here() && other.is_managed() && is_calm {
-                true => (other.resident() - QEMU - keeps).max(0),
-                false => 0,
+            if other.is_here() && other.is_managed() && is_calm {
+                (other.resident() - QEMU - keeps).max(0)
+            } else {
+                0
             }
         };
         let idle: i64 = world.vms.iter().map(idle).sum();

@@ -133,12 +133,13 @@ pub fn differences(configured: &str, is: &str) -> String {
         BTreeSet::from_iter(lines.map(str::to_owned))
     };
     let (configured, is) = (lines(configured), lines(is));
-    match configured == is {
-        true => String::new(),
-        false => format!(
+    if configured == is {
+        String::new()
+    } else {
+        format!(
             "the file has {:?} in place of {:?}",
             &is - &configured,
             &configured - &is
-        ),
+        )
     }
 }

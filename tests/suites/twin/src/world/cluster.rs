@@ -10,9 +10,10 @@ use crate::day::Trouble;
 impl Vm<'_> {
     fn path(&self) -> String {
         let node = if self.is_here() { node() } else { other_node() };
-        match self.guest.is_container() {
-            true => format!("nodes/{node}/lxc/{}.conf", self.guest.id),
-            false => config_path(&node, vm_id(self.guest.id)),
+        if self.guest.is_container() {
+            format!("nodes/{node}/lxc/{}.conf", self.guest.id)
+        } else {
+            config_path(&node, vm_id(self.guest.id))
         }
     }
 }
@@ -68,9 +69,10 @@ impl World<'_> {
         for guest in &self.day.guests {
             let (id, vm) = (guest.id, self.vm(guest.id));
             let node = if vm.is_here() { node() } else { other_node() };
-            let (kind, service) = match guest.is_container() {
-                true => ("lxc", "ct"),
-                false => ("qemu", "vm"),
+            let (kind, service) = if guest.is_container() {
+                ("lxc", "ct")
+            } else {
+                ("qemu", "vm")
             };
             list.push(format!(
                 r#""{id}": {{"node": "{node}", "type": "{kind}", "version": 1}}"#

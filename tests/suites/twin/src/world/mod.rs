@@ -262,9 +262,10 @@ impl Vm<'_> {
         let Some(qemu) = self.qemu.as_ref().filter(|qemu| !qemu.is_prelaunch) else {
             return self.resident();
         };
-        let size = match self.config.auto_ballooning().can_lower() {
-            true => qemu.target.min(self.config.memory_given().0 as i64),
-            false => qemu.target,
+        let size = if self.config.auto_ballooning().can_lower() {
+            qemu.target.min(self.config.memory_given().0 as i64)
+        } else {
+            qemu.target
         };
         self.resident()
             .max(QEMU + size + qemu.requested_growth() - qemu.offline(self.guest))

@@ -249,9 +249,10 @@ impl Qemu {
 
     /// The memory in DIMMs that the guest has not brought online.
     pub(crate) fn offline(&self, guest: &Guest) -> i64 {
-        match self.has_dimms && !guest.onlines_dimms {
-            true => self.memory - WITHOUT_DIMMS,
-            false => 0,
+        if self.has_dimms && !guest.onlines_dimms {
+            self.memory - WITHOUT_DIMMS
+        } else {
+            0
         }
     }
 
@@ -327,9 +328,10 @@ impl Qemu {
         if now < self.driver_at {
             // The pages of an earlier boot stay on the node until the driver reports them as free.
             self.used = kernel;
-            self.resident = match guest.is_windows() || guest.quirk == Some(Quirk::ClearsMemory) {
-                true => (self.resident + part.of(ZEROES)).min(QEMU + self.usable(guest)),
-                false => self.resident.max(QEMU + kernel),
+            self.resident = if guest.is_windows() || guest.quirk == Some(Quirk::ClearsMemory) {
+                (self.resident + part.of(ZEROES)).min(QEMU + self.usable(guest))
+            } else {
+                self.resident.max(QEMU + kernel)
             };
             return None;
         }

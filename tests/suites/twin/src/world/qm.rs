@@ -50,9 +50,10 @@ impl World<'_> {
         }
 
         let mut lines = ConfigLines::new(&vm.text);
-        let shares = match settings.iter().any(|(option, _)| *option == "shares") {
-            true => number("shares"),
-            false => vm.config.shares.map(u64::from),
+        let shares = if settings.iter().any(|(option, _)| *option == "shares") {
+            number("shares")
+        } else {
+            vm.config.shares.map(u64::from)
         };
         for (option, value) in settings {
             let (value, config) = (value.as_deref(), &vm.config);
@@ -81,9 +82,10 @@ impl World<'_> {
                 }
                 _ => false,
             };
-            match is_live {
-                true => lines.set_now(option, value),
-                false => lines.set_pending(option, value),
+            if is_live {
+                lines.set_now(option, value)
+            } else {
+                lines.set_pending(option, value)
             }
         }
         self.write_config(id, &lines.text());
@@ -131,9 +133,10 @@ impl World<'_> {
             let qemu = vm.qemu.as_ref().filter(|it| it.statistics.is_some())?;
             let is_tight =
                 qemu.usable(vm.guest) - qemu.used - qemu.cache <= least / 4 || qemu.actual < least;
-            let limit = match goal > 0 {
-                true => qemu.memory.min(qemu.actual + STEP),
-                false => least.max(qemu.actual - STEP).min(qemu.actual),
+            let limit = if goal > 0 {
+                qemu.memory.min(qemu.actual + STEP)
+            } else {
+                least.max(qemu.actual - STEP).min(qemu.actual)
             };
             (limit != qemu.actual).then_some((
                 vm.guest.id,
