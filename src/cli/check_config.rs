@@ -213,9 +213,6 @@ fn settings_of_cluster(layout: &Layout, answers: &Result<(), String>) -> Option<
 
 /// Checks `args.file`, or else `in_use`, together with the cluster's settings (name and text of their file), and prints
 /// the result to `out`, with colours. The caller passes a stream that removes the colours where they are not supported.
-///
-/// # Errors
-/// The profile of `--profile` does not exist, or `out` cannot be written to.
 pub fn run(
     args: &CheckConfig,
     in_use: &Path,

@@ -20,9 +20,6 @@ const WITHIN: Duration = Duration::from_secs(3);
 const AT_WORK: Duration = Duration::from_secs(15);
 
 /// Tries to read /etc/pve within the time limit. The command itself reports all faults other than a hanging /etc/pve.
-///
-/// # Errors
-/// /etc/pve hangs. The error is a sentence for the user.
 pub(super) fn check_answers(layout: &Layout) -> Result<(), String> {
     if answers_within(layout, WITHIN) {
         Ok(())
@@ -33,9 +30,6 @@ pub(super) fn check_answers(layout: &Layout) -> Result<(), String> {
 
 /// As [`check_answers`]. A thread then repeats the check, and ends the command with the exit code 1 if /etc/pve or one of
 /// its files begins to hang. An interrupted release can be repeated, as after a crash.
-///
-/// # Errors
-/// /etc/pve hangs now.
 pub(super) fn check_and_watch(layout: &Layout) -> Result<(), String> {
     check_answers(layout)?;
     watch_reads(layout.pve());

@@ -57,9 +57,6 @@ pub(super) struct ImportReport<'a> {
 }
 
 /// Converts the old file, writes or prints the new one, and prints the report.
-///
-/// # Errors
-/// The old file cannot be read or converted, or a new file cannot be written.
 pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> anyhow::Result<Exit> {
     let import = convert(args, layout)?;
     write_files(args, &import)?;

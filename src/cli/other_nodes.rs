@@ -381,9 +381,6 @@ fn for_older_version(request: &Request, refusal: &NoAnswer) -> Option<Request> {
 }
 
 /// The nodes and the guests of the cluster.
-///
-/// # Errors
-/// /etc/pve hangs, or the lists cannot be read.
 pub(super) fn lists(layout: &Layout) -> Result<(Members, VmList), Failure> {
     etc_pve::check_answers(layout)?;
     let layout = layout.clone();

@@ -20,9 +20,6 @@ pub enum OutputFormat {
 
 impl OutputFormat {
     /// Writes `data` in this format. The format text calls `text` instead.
-    ///
-    /// # Errors
-    /// `out` cannot be written to.
     pub fn print<W: Write + ?Sized>(
         self,
         out: &mut W,

@@ -93,9 +93,6 @@ impl Selection {
 
     /// As [`Self::resolve`], for a command that changes guests. It leaves out the excluded guests of this node, unless they
     /// are named: the command then refuses them with the reason.
-    ///
-    /// # Errors
-    /// As [`Self::resolve`].
     pub(super) fn resolve_for_change(&self, layout: &Layout) -> Result<Selected, Failure> {
         let mut selected = self.resolve(layout)?;
         let (selection, root) = (self.clone(), layout.clone());
@@ -118,9 +115,6 @@ impl Selection {
     }
 
     /// Looks the guests up in /etc/pve. Only its own VMID selects a template.
-    ///
-    /// # Errors
-    /// /etc/pve hangs, or its lists cannot be read.
     pub(super) fn resolve(&self, layout: &Layout) -> Result<Selected, Failure> {
         etc_pve::check_answers(layout)?;
         let (selection, layout) = (self.clone(), layout.clone());

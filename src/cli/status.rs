@@ -117,9 +117,6 @@ fn needs_attention(state: &State, now: Moment) -> bool {
 }
 
 /// The daemon's state. If the daemon does not answer: the last state that it wrote to its file.
-///
-/// # Errors
-/// The daemon has written no state since the node started or since the daemon was stopped, or the file cannot be read.
 pub(super) fn read_state(layout: &Layout) -> Result<State, Failure> {
     if let Some(state) = agent::read(layout, "node") {
         return Ok(state);

@@ -79,9 +79,6 @@ pub(super) struct TimeRange {
 
 impl TimeRange {
     /// A time without a day takes its day from the other end.
-    ///
-    /// # Errors
-    /// The range is empty, or beyond the calendar.
     pub(super) fn new(
         from: Option<When>,
         to: Option<When>,

@@ -147,9 +147,6 @@ impl Context {
 }
 
 /// The account from one reading of `node`. It has the boots that a daemon has seen, but lacks the memory that it holds. Blocks.
-///
-/// # Errors
-/// The memory of the node or the list of its guests cannot be read.
 pub(crate) fn account_without_daemon(
     layout: &Layout,
     node: &NodeName,

@@ -70,9 +70,6 @@ pub(crate) fn change_ended(daemon: &mut dyn Daemon, done: ChangeResult) {
 
 /// The changes of `planned` that `command` selects. The caller has seen the allocations in `state`, which differ from the
 /// positions of the methods if the guest has memory offline.
-///
-/// # Errors
-/// The VM is not managed, there is no recommendation, or the recommendation is not the one that the caller expects.
 fn recommended(
     state: &State,
     planned: &[Change],

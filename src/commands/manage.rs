@@ -90,9 +90,6 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: ManageOrde
 }
 
 /// Adds how far the guest can grow, and prepares it if the `order` asks for that.
-///
-/// # Errors
-/// The preparation failed.
 async fn add_reach(
     context: &Context,
     order: &ManageOrder,
@@ -143,10 +140,6 @@ fn is_shown(daemon: &dyn Daemon, answer: &CommandResult) -> bool {
 
 /// Opts the guest in, with the profile of `order` if it has one. Changes nothing in a dry run, or if the guest is already
 /// managed with this profile.
-///
-/// # Errors
-/// The caller may not change these tags, the configuration would not manage the VM with them or would select another
-/// profile, or `qm` failed. Nothing was changed.
 async fn manage(
     context: &Context,
     rights: &CallerRights,

@@ -42,9 +42,6 @@ pub(crate) enum OfflineError {
 }
 
 /// Pauses `scope`.
-///
-/// # Errors
-/// A daemon runs, or the pause cannot be written.
 pub(crate) async fn pause(
     layout: &Layout,
     scope: PauseScope,
@@ -68,9 +65,6 @@ pub(crate) async fn pause(
 }
 
 /// Ends the pause of `scope`.
-///
-/// # Errors
-/// A daemon runs, or the pause cannot be removed.
 pub(crate) async fn resume(layout: &Layout, scope: PauseScope) -> Result<Resumed, OfflineError> {
     let _lock = NodeLock::take(layout)?;
     let node = node(layout)?;
@@ -127,9 +121,6 @@ pub(super) async fn vm_ref(executor: &Executor, vm: VmId) -> VmRef {
 
 /// Releases the guest `vm` of this `kind`, in one attempt. Without `force`, a release for which the node lacks memory is
 /// left to the next agent.
-///
-/// # Errors
-/// The guest is not managed, or the attempt failed.
 pub(crate) async fn release(
     _lock: &NodeLock,
     layout: &Layout,
@@ -223,9 +214,6 @@ async fn restore_or_store(
 }
 
 /// Asks the agent of another node to release its guest `vm` of this `kind`.
-///
-/// # Errors
-/// The request cannot be written.
 pub(crate) async fn request_release(
     _lock: &NodeLock,
     layout: &Layout,
@@ -299,9 +287,6 @@ pub(crate) async fn managed_or_changed(
 }
 
 /// The VMs of `node` whose balloon leaves them less than their configuration says, with that size. Only QEMU knows of reclaimed memory.
-///
-/// # Errors
-/// The list of VMs cannot be read.
 pub(crate) async fn reduced_vms(
     layout: &Layout,
     node: &NodeName,
@@ -323,9 +308,6 @@ pub(crate) async fn reduced_vms(
 }
 
 /// Those of [`reduced_vms`] that no release has ended. The balloon of a released VM can still be on its way up.
-///
-/// # Errors
-/// The list of VMs cannot be read.
 pub(crate) async fn still_reduced_vms(
     layout: &Layout,
     node: &NodeName,
@@ -339,9 +321,6 @@ pub(crate) async fn still_reduced_vms(
 }
 
 /// The settings that `prepare` would make. This only reads data, so it needs no lock.
-///
-/// # Errors
-/// The VM is not on this node, or cannot be read. The error is a sentence for the user.
 pub(crate) async fn show_preparation(
     layout: &Layout,
     order: PrepareOrder,
@@ -352,9 +331,6 @@ pub(crate) async fn show_preparation(
 }
 
 /// Makes the settings that [`show_preparation`] shows, or takes them back if this `is_undo`.
-///
-/// # Errors
-/// The VM is not on this node or cannot be read, or `qm` failed.
 pub(crate) async fn prepare(
     _lock: &NodeLock,
     layout: &Layout,

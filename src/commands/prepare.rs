@@ -99,9 +99,6 @@ pub(super) fn start_automatic(
 }
 
 /// Makes the settings that a guest needs to grow while it runs, or only returns them if this `is_preview`.
-///
-/// # Errors
-/// The guest is not on this node or cannot be read, or its file cannot be written.
 pub(super) async fn prepare(
     context: &Context,
     order: PrepareOrder,
@@ -132,9 +129,6 @@ async fn run(
 }
 
 /// Takes back what `prepare` has changed in `vm`.
-///
-/// # Errors
-/// The caller may not change `args`, the VM is locked or would not start, or its files cannot be written.
 pub(super) async fn undo(
     context: &Context,
     vm: VmId,

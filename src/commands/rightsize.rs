@@ -38,9 +38,6 @@ pub(super) fn start(daemon: &mut dyn Daemon, request: Request, vm: VmId) {
 }
 
 /// Runs `command` for `vm` in this process. Only a dry run works beside a daemon.
-///
-/// # Errors
-/// A daemon runs, or the command failed.
 pub(crate) async fn without_daemon(
     layout: &Layout,
     vm: VmId,

@@ -32,9 +32,6 @@ pub(super) async fn run_command<C: GuestCommand + Send + 'static>(
 }
 
 /// The same with the [`offline`](VmReadings::offline) memory of the last tick, which the command's own reading cannot show.
-///
-/// # Errors
-/// As [`run_command`].
 pub(super) async fn run_after_tick<C: GuestCommand + Send + 'static>(
     context: &Context,
     vm: VmId,
@@ -117,9 +114,6 @@ async fn next_plan<C: GuestCommand + Send + 'static>(
 }
 
 /// Reads the files about `vm`, and calls `work` with them in a thread that may block.
-///
-/// # Errors
-/// The guest is not on this node, or cannot be read.
 pub(super) async fn with_inputs<T: Send + 'static>(
     context: &Context,
     vm: VmId,
@@ -166,9 +160,6 @@ fn read_inputs<T>(
 
 /// Assesses the guest `vm` with its stored limits. A container needs no `readings`, and only a ceiling needs the `account`.
 /// Blocks.
-///
-/// # Errors
-/// The guest is not on this node, or it or its limits cannot be read.
 pub(crate) fn assess(
     layout: &Layout,
     node: &NodeName,

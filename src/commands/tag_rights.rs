@@ -11,9 +11,6 @@ use vm_autoscale_plans::without_opt_in;
 use vm_autoscale_pve::{Datacenter, VmConfig, VmList, pmxcfs};
 
 /// The present rules for the tags of `vm`. The copy of the ticks is some seconds old, and empty if the file was never readable.
-///
-/// # Errors
-/// /etc/pve cannot be read.
 pub(super) async fn read_datacenter(layout: &Layout, vm: VmId) -> Result<Datacenter, ApiProblem> {
     let layout = layout.clone();
     read(move || vm_autoscale_report::read_datacenter(&layout, &[vm]).map_err(|e| e.to_string()))
@@ -21,9 +18,6 @@ pub(super) async fn read_datacenter(layout: &Layout, vm: VmId) -> Result<Datacen
 }
 
 /// Checks that a user may remove the tags by which `vm` opted in, and that no administrator has listed the guest.
-///
-/// # Errors
-/// `select.vms` has the guest, or as for [`check_change`].
 pub(super) async fn check_opt_out(
     layout: &Layout,
     settings: &Settings,
@@ -50,9 +44,6 @@ pub(super) async fn check_opt_out(
 }
 
 /// Checks that the caller may replace the tags of `config` by `new`.
-///
-/// # Errors
-/// The caller may not add or remove one of the tags, or /etc/pve cannot be read.
 pub(super) async fn check_change(
     layout: &Layout,
     datacenter: &Datacenter,

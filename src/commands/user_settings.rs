@@ -150,9 +150,6 @@ fn refuse(daemon: &mut dyn Daemon, request: Request, vm: VmId, problem: ApiProbl
 }
 
 /// Whether the request with `key` was applied already.
-///
-/// # Errors
-/// The key was used for another request.
 fn is_known(settings: &UserSettings, key: Option<&RequestKey>) -> Result<bool, ApiProblem> {
     let Some(key) = key else { return Ok(false) };
     let mut requests = settings.requests.iter();

@@ -28,9 +28,6 @@ pub(super) struct Certificates {
 
 impl Certificates {
     /// Opens the socket and replaces one that an earlier process left.
-    ///
-    /// # Errors
-    /// The socket cannot be created.
     pub(super) fn open(layout: &Layout) -> io::Result<Self> {
         let path = layout.web_socket();
         let listener = api::listen(&path)?;

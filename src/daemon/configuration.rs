@@ -51,9 +51,6 @@ pub(super) struct Configuration {
 
 impl Configuration {
     /// Reads the configuration.
-    ///
-    /// # Errors
-    /// The node's own file cannot be used.
     pub(super) async fn open(layout: &Layout, keeps: bool) -> Result<Self, DaemonError> {
         let mut watcher = BlockingWorker::new(Mounted::new(layout.clone()));
         let known = match watcher.read(FIRST_READ_LIMIT, read_cluster_settings).await {

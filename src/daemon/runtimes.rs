@@ -21,9 +21,6 @@ const BACKGROUND_THREADS: usize = pools::DAEMON_THREADS + 34;
 
 /// Runs the future of `start` in this thread, with the background runtime as its context. `start` gets the runtime of the
 /// ticks.
-///
-/// # Errors
-/// When a runtime cannot be created.
 pub(super) fn block_on<F: Future>(start: impl FnOnce(Handle) -> F) -> io::Result<F::Output> {
     let ticks = Builder::new_current_thread()
         .max_blocking_threads(READING_THREADS)

@@ -48,9 +48,6 @@ pub(crate) fn own_week(
 }
 
 /// The summary of the cluster, with `own` as the figures of this node. Blocks.
-///
-/// # Errors
-/// /etc/pve cannot be read.
 pub(crate) fn draft(layout: &Layout, own: NodeWeek) -> Result<Draft, FilesError> {
     let now = own.at;
     let mut draft = Draft::gather(&Mounted::new(layout.clone()), own)?;

@@ -30,9 +30,6 @@ pub(super) trait Actuator {
     async fn set(&self, change: &Change, config: &VmConfig) -> CommandResult;
 
     /// Gives the running guest the memory `size` without a command. `config` is its configuration, if that is at hand.
-    ///
-    /// # Errors
-    /// The guest has more, or cannot be reached.
     fn raise(
         &self,
         guest: VmId,

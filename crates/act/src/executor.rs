@@ -347,9 +347,6 @@ impl Executor {
     }
 
     /// Whether `vm` is on this node.
-    ///
-    /// # Errors
-    /// The configuration of the VM cannot be read.
     pub async fn is_here(&self, vm: VmId) -> Result<bool, OutcomeCause> {
         let (layout, node) = (self.layout.clone(), self.node.clone());
         blocking(move || {
@@ -361,9 +358,6 @@ impl Executor {
     }
 
     /// The present configuration of the VM, if the VM is on this node and the cluster has quorum.
-    ///
-    /// # Errors
-    /// The cluster has no quorum, the VM has left the node, or its configuration cannot be read.
     pub async fn config(&self, vm: VmId) -> Result<VmConfig, OutcomeCause> {
         let (layout, node) = (self.layout.clone(), self.node.clone());
         blocking(move || {

@@ -96,9 +96,6 @@ impl Lxc {
     }
 
     /// Raises `memory` in the file of `vm` to the `size` that the running container has. Waits at most `wait` for its lock.
-    ///
-    /// # Errors
-    /// The file must change, but cannot be locked or written.
     pub(super) async fn write_memory(
         &self,
         vm: VmId,

@@ -66,9 +66,6 @@ impl Executor {
 
     /// Reverts the values of interrupted changes of `vm` that wait for a power cycle. Returns a sentence about each
     /// result; an empty text if there is no such value.
-    ///
-    /// # Errors
-    /// The configuration or the shared data of the VM cannot be read, or a value is still pending.
     pub async fn revert_interrupted(&self, vm: VmId) -> Result<String, String> {
         let (_, left) = self.left_pending(vm).await?;
         let mut results = Vec::new();
@@ -108,9 +105,6 @@ impl Executor {
 
     /// Writes the real CPU sizes of a running guest into its configuration, where changes of the agent left a difference.
     /// Proxmox VE applies only values that differ from the configuration, so a release could not restore these sizes.
-    ///
-    /// # Errors
-    /// The configuration or the shared data cannot be read, or a command failed.
     pub(super) async fn record_real_cpu(&self, vm: VmId) -> Result<(), String> {
         let Some(VmFacts { baseline, .. }) = self.facts(vm).await? else {
             return Ok(());
@@ -224,9 +218,6 @@ impl Executor {
     }
 
     /// Writes the size that only QEMU has after a failed `step` of a release, which began with the configuration `before`.
-    ///
-    /// # Errors
-    /// There was such a size, so the release needs new steps; or the configuration cannot be read or written.
     pub(super) async fn record_failed_step(
         &self,
         vm: VmId,

@@ -51,9 +51,6 @@ impl From<RestoreError> for String {
 impl Executor {
     /// Sets `options` of `vm` at the admin's request and adds them to the baseline. The caller has derived the options from
     /// the configuration `before`.
-    ///
-    /// # Errors
-    /// No slot was free, the configuration has changed, `qm` failed or changed nothing, or the baseline could not be written.
     pub async fn set_configured_options(
         &self,
         vm: VmId,
@@ -174,9 +171,6 @@ impl Executor {
     }
 
     /// Checks that the configured options of `vm` are still those for which a release was `planned`.
-    ///
-    /// # Errors
-    /// An admin has changed a size, or the shared data cannot be read.
     pub(super) async fn check_unedited(
         &self,
         vm: VmId,
@@ -247,9 +241,6 @@ impl Executor {
     }
 
     /// Those of `options` that still wait for a power cycle after a few seconds.
-    ///
-    /// # Errors
-    /// The settings cannot be read back.
     pub(super) async fn pending(
         &self,
         vm: VmId,
@@ -268,9 +259,6 @@ impl Executor {
     }
 
     /// The shared data of `vm`, or those of its source if it is a copy. Edits by people are included in the baseline.
-    ///
-    /// # Errors
-    /// The data cannot be read.
     pub async fn facts(&self, vm: VmId) -> Result<Option<VmFacts>, OutcomeCause> {
         let (files, layout, node) = (self.files.clone(), self.layout.clone(), self.node.clone());
         blocking(move || {
@@ -295,9 +283,6 @@ impl Executor {
     }
 
     /// Sets or removes the mark that keeps `vm` released although `select.vms` has the guest.
-    ///
-    /// # Errors
-    /// /etc/pve has not taken the change.
     pub async fn mark_released(&self, vm: VmId, is_released: bool) -> Result<(), OutcomeCause> {
         let files = self.files.clone();
         blocking(move || mark_released(&files, vm, is_released).map_err(OutcomeCause::from_error))
@@ -309,9 +294,6 @@ impl Executor {
     ///
     /// If the guest keeps a size that the agent set, a later release needs the configured value. In that case the line
     /// stays; without a line, the shared data stay.
-    ///
-    /// # Errors
-    /// The data could not be removed.
     pub(super) async fn delete_vm_data(
         &self,
         kind: GuestKind,

@@ -53,9 +53,6 @@ struct Node {
 
 impl SaveGuard {
     /// Starts the guard in the current runtime, for all VMs or for `only` one.
-    ///
-    /// # Errors
-    /// The lock files cannot be watched.
     pub fn start(layout: &Layout, name: &NodeName, only: Option<VmId>) -> io::Result<Self> {
         let locks = LockWatch::new(layout)?;
         // A task can have released its lock just before, or while a killed agent held its monitor.

@@ -160,9 +160,6 @@ impl Setter {
     }
 
     /// Restores `options` of `vm` in one call, with retries after temporary errors.
-    ///
-    /// # Errors
-    /// [`SetError`], as for [`Setter::set`].
     pub(super) async fn restore(
         &self,
         vm: VmId,
@@ -233,9 +230,6 @@ impl Setter {
     }
 
     /// Removes what the agent has left in the configuration file of `vm`, whose sizes a release has restored.
-    ///
-    /// # Errors
-    /// The file must change, but cannot be locked or written.
     pub(super) async fn clean_up_file(&self, vm: VmId) -> Result<(), OutcomeCause> {
         let written = self.rewrite(vm, Occasion::Release, LOCK_TIMEOUT).await;
         written.map(drop)
@@ -284,9 +278,6 @@ impl Setter {
     }
 
     /// Raises `memory` in the file of the container `vm` to `size`; see [`Rewrite::raise_memory`]. `lock` is the container's lock.
-    ///
-    /// # Errors
-    /// The file must change, but cannot be written.
     pub(super) async fn raise_memory(
         &self,
         vm: VmId,
@@ -400,9 +391,6 @@ impl Setter {
     }
 
     /// Sets `options` of `vm` at the admin's request and adds them to the baseline.
-    ///
-    /// # Errors
-    /// The configuration is no longer `before`, the command failed, or the options were set but not added to the baseline.
     pub(super) async fn set_configured_options(
         &self,
         vm: VmId,

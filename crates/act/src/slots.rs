@@ -55,9 +55,6 @@ impl QmSlots {
     }
 
     /// Waits for an ordinary slot.
-    ///
-    /// # Errors
-    /// No slot was free in time.
     pub(super) async fn next_slot(&self) -> Result<Slot, OutcomeCause> {
         let permit = timeout(SLOT_TIMEOUT, Arc::clone(&self.ordinary).acquire_owned()).await;
         match permit {

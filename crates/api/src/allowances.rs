@@ -35,9 +35,6 @@ struct CommandCount {
 
 impl Allowances {
     /// Counts a command of `by` for `vm`. Root has no limit.
-    ///
-    /// # Errors
-    /// The user has sent too many commands for this guest.
     pub(crate) fn count_command(&self, by: &Actor, vm: Option<VmId>) -> Result<(), ApiProblem> {
         let (Some(user), Some(vm)) = (limited_user(by), vm) else {
             return Ok(());
@@ -62,9 +59,6 @@ impl Allowances {
     }
 
     /// Counts an event stream of `by`, until the result is dropped. Root has no limit.
-    ///
-    /// # Errors
-    /// The user has too many streams.
     pub(crate) fn count_stream(&self, by: &Actor) -> Result<Option<Arc<str>>, ApiProblem> {
         let Some(user) = limited_user(by) else {
             return Ok(None);

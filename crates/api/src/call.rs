@@ -183,9 +183,6 @@ impl Call {
 
     /// The only guest with the number `vm` whose past the caller may see; `None` means all of them. Proxmox VE grants
     /// permissions by number, and gives the number of a deleted guest to the next one.
-    ///
-    /// # Errors
-    /// The caller may see only the present guest, and the agent does not manage it.
     pub(crate) async fn only_guest(&self, vm: VmId) -> Result<Option<Guest>, ApiProblem> {
         if self.audits_node().await? {
             Ok(None)

@@ -43,9 +43,6 @@ impl CallerRights {
 impl Caller {
     /// The caller of a request with `headers`. `is_root`: a process of root sent the request. A request that a proxy
     /// forwarded is never root's, even if root runs the proxy.
-    ///
-    /// # Errors
-    /// The credential is malformed, or a page of another server uses it.
     pub(crate) fn new(
         is_root: bool,
         method: &Method,

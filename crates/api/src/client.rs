@@ -76,9 +76,6 @@ impl Client {
     }
 
     /// Sends a command and waits for its outcome.
-    ///
-    /// # Errors
-    /// [`ClientError`].
     pub async fn request_json<T: DeserializeOwned>(
         &self,
         method: Method,
@@ -100,9 +97,6 @@ impl Client {
     }
 
     /// Returns the text of a route whose response is not JSON.
-    ///
-    /// # Errors
-    /// [`ClientError`].
     pub async fn text(&self, path: &str) -> Result<String, ClientError> {
         let answered = timeout(
             COMMAND_TIMEOUT,

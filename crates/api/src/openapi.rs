@@ -17,17 +17,11 @@ const SCHEMAS: &str = "#/components/schemas/";
 const JSON: &str = "application/json";
 
 /// The description that the agent serves.
-///
-/// # Errors
-/// The schema of the output is not valid JSON. A test makes sure that this does not occur.
 pub fn description() -> serde_json::Result<String> {
     Ok(description_with(PRINTED)?.to_string())
 }
 
 /// The description with the schema `printed` for the output of the commands.
-///
-/// # Errors
-/// `printed` is not a schema with definitions.
 pub fn description_with(printed: &str) -> serde_json::Result<Value> {
     let mut own = Definitions::default();
     own.add::<Moment>("time");

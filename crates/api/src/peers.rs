@@ -204,9 +204,6 @@ pub(crate) async fn node_of_guest(call: &Call, vm: VmId) -> Option<NodeName> {
 }
 
 /// Passes the request on to the agent of `node`.
-///
-/// # Errors
-/// The agent does not answer.
 pub(crate) async fn pass_on(call: &Call, node: NodeName, route: &Route) -> ApiResult {
     let (head, body) = (&call.head, call.body.clone());
     let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
@@ -227,9 +224,6 @@ pub(crate) async fn pass_on(call: &Call, node: NodeName, route: &Route) -> ApiRe
 }
 
 /// Sends `body` to the same route of the agent of `node`, with the caller's credential.
-///
-/// # Errors
-/// The agent does not answer.
 pub(crate) async fn forward_post(
     call: &Call,
     node: NodeName,
@@ -258,9 +252,6 @@ async fn ask_peer(
 
 /// Asks the agents of all other nodes for their part of `path`, with the caller's credential. Returns what
 /// `read` finds in the answers, and the nodes that did not answer.
-///
-/// # Errors
-/// The names of the nodes are unknown.
 pub(crate) async fn ask_all<T: Send + 'static>(
     call: &Call,
     path: String,

@@ -106,9 +106,6 @@ pub type ReportFuture = Pin<Box<dyn Future<Output = Result<Value, ApiProblem>> +
 impl Server {
     /// Listens on the socket `path` and replaces one that an earlier process left. The caller must hold the lock of the
     /// node. Also returns the receiver of the requested commands.
-    ///
-    /// # Errors
-    /// The socket cannot be created.
     pub fn open(
         path: &Path,
         sources: Sources,
@@ -134,9 +131,6 @@ impl Drop for Server {
 
 /// Listens on the socket `path`. Root and the members of the group `vm-autoscale-web` may connect. The socket gets its
 /// mode before its final name.
-///
-/// # Errors
-/// The socket cannot be created.
 pub fn listen(path: &Path) -> io::Result<UnixListener> {
     if let Some(directory) = path.parent() {
         fs::create_dir_all(directory)?;

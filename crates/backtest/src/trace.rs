@@ -164,17 +164,11 @@ impl Demand {
 
 impl Trace {
     /// Parses a text that needs no options, and drops the notes.
-    ///
-    /// # Errors
-    /// As for [`Self::read`].
     pub fn parse(name: &str, text: &str) -> Result<Self, TraceError> {
         Self::read(name, text.as_bytes(), &Options::default()).map(|(trace, _)| trace)
     }
 
     /// The trace in the contents of a file, and a note for each assumption. Each note follows the name of the trace.
-    ///
-    /// # Errors
-    /// The file is not a trace, is beyond a limit, or is ambiguous without a further option.
     pub fn read(
         name: &str,
         bytes: impl Into<Vec<u8>>,

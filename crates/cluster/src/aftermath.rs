@@ -43,9 +43,6 @@ pub struct GuestState {
 
 impl Aftermath {
     /// Checks the guest `vm` of `node`, which has this `hardware`. The start of an unmanaged VM without a record, our line or our device is no matter of this program.
-    ///
-    /// # Errors
-    /// The guest is not on the node, or its files cannot be read.
     pub fn read(
         files: &impl SharedFiles,
         node: &NodeName,

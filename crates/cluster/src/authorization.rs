@@ -206,9 +206,6 @@ pub fn config_digest(text: &str) -> Option<String> {
 }
 
 /// Adds the values of `options` to the baseline of `vm`, because the admin requested them through the agent.
-///
-/// # Errors
-/// The shared data or the configuration cannot be read or written.
 pub fn adopt_requested_values(
     files: &impl SharedFiles,
     node: &NodeName,
@@ -253,9 +250,6 @@ pub(super) fn unlocked_config_with_text(
 }
 
 /// The configuration of a VM or a container on `node`, also if it is locked.
-///
-/// # Errors
-/// The guest is not on `node`, or its configuration cannot be read.
 pub fn read_config_text(
     files: &impl SharedFiles,
     node: &NodeName,

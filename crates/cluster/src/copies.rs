@@ -45,9 +45,6 @@ pub struct CloneOrigin {
 
 impl Sources {
     /// Reads the VMs with shared data. A VM that cannot be read is omitted, because it proves nothing.
-    ///
-    /// # Errors
-    /// The shared data cannot be read.
     pub fn read(files: &impl SharedFiles) -> Result<Self, FilesError> {
         let mut sources = Vec::new();
         for vm in files.guests(VMS)? {
@@ -159,9 +156,6 @@ impl Source {
 impl VmFacts {
     /// Like [`VmFacts::find`], and stores the data of a copy whose notes only its source confirms. The caller must hold the lock of
     /// the shared data.
-    ///
-    /// # Errors
-    /// The file exists but cannot be read or parsed, or the data cannot be written.
     pub fn find_and_keep(
         files: &impl SharedFiles,
         node: &NodeName,

@@ -15,9 +15,6 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 const FAULTS: usize = 20;
 
 /// The summary of the day that ends at `now`.
-///
-/// # Errors
-/// The shared files could not be read.
 pub(super) fn day(files: &impl SharedFiles, vms: &VmList, now: Moment) -> Result<Day, FilesError> {
     let members: Members = read_list(files, ".members")?;
     let seen = Overview::read(files, &members, vms, now)?;

@@ -128,9 +128,6 @@ impl VmFacts {
     }
 
     /// As [`Self::new`]. The `notes` can also give the VM more than it has, if the shared data of its source confirm them.
-    ///
-    /// # Errors
-    /// The shared data of the other VMs cannot be listed.
     pub(super) fn with_sources(
         files: &impl SharedFiles,
         (node, vm): (&NodeName, VmId),
@@ -161,9 +158,6 @@ impl VmFacts {
     }
 
     /// Reads the shared data of `vm`, if there are any.
-    ///
-    /// # Errors
-    /// The file exists but cannot be read or parsed.
     pub fn read(files: &impl SharedFiles, vm: VmId) -> Result<Option<Self>, FactsError> {
         let path = facts_path(vm);
         let Some(text) = files.read_settled(&path)? else {
@@ -180,9 +174,6 @@ impl VmFacts {
     }
 
     /// The shared data of `vm`, or the data in its notes if it is a copy. `None` if no agent has changed the VM.
-    ///
-    /// # Errors
-    /// The file exists but cannot be read or parsed.
     pub fn find(
         files: &impl SharedFiles,
         node: &NodeName,
@@ -323,9 +314,6 @@ impl VmFacts {
     }
 
     /// Writes the data of `vm`. Only the owner may call this.
-    ///
-    /// # Errors
-    /// The file cannot be written.
     pub fn write(&self, files: &impl SharedFiles, vm: VmId) -> Result<(), FilesError> {
         files.replace(&facts_path(vm), &self.encode()?)
     }
@@ -341,9 +329,6 @@ impl VmFacts {
     }
 
     /// Removes the data of `vm` after the release.
-    ///
-    /// # Errors
-    /// The file cannot be removed.
     pub fn remove(files: &impl SharedFiles, vm: VmId) -> Result<(), FilesError> {
         files.remove(&facts_path(vm)).map(|_| ())
     }

@@ -34,28 +34,16 @@ pub enum FilesError {
 /// - Changes need quorum; reading does not.
 pub trait SharedFiles {
     /// The text of a file, or `None` if it does not exist at this moment.
-    ///
-    /// # Errors
-    /// The file could not be read.
     fn read(&self, path: &str) -> Result<Option<String>, FilesError>;
 
     /// Like `read`, but waits before it reports a missing file, because a file is missing for a moment while it is
     /// replaced.
-    ///
-    /// # Errors
-    /// The file could not be read.
     fn read_settled(&self, path: &str) -> Result<Option<String>, FilesError>;
 
     /// The sorted names in a directory; empty if it does not exist.
-    ///
-    /// # Errors
-    /// The directory could not be read.
     fn list(&self, directory: &str) -> Result<Vec<String>, FilesError>;
 
     /// The guests that have a file `<vmid>.json` in a directory.
-    ///
-    /// # Errors
-    /// The directory could not be read.
     fn guests(&self, directory: &str) -> Result<Vec<VmId>, FilesError> {
         let names = self.list(directory)?;
         let ids = names.iter().filter_map(|name| name.strip_suffix(".json"));
@@ -75,9 +63,6 @@ pub trait SharedFiles {
     fn remove(&self, path: &str) -> Result<bool, FilesError>;
 
     /// Creates a directory. Of several callers exactly one gets `true`.
-    ///
-    /// # Errors
-    /// The directory was not created.
     fn make_dir(&self, path: &str) -> Result<bool, FilesError>;
 
     /// Removes an empty directory. Returns whether it existed.
@@ -90,9 +75,6 @@ pub trait SharedFiles {
     fn ask_to_expire(&self, path: &str);
 
     /// Whether the cluster accepts changes now.
-    ///
-    /// # Errors
-    /// /etc/pve is not mounted, or does not report this.
     fn quorate(&self) -> Result<bool, FilesError>;
 }
 

@@ -37,9 +37,6 @@ impl Default for HaStatus {
 
 impl HaStatus {
     /// Reads `ha/resources.cfg` and `ha/manager_status`. Both are missing if HA is not used.
-    ///
-    /// # Errors
-    /// It is unknown which guests high availability manages.
     pub fn read(files: &impl SharedFiles) -> Result<Self, FilesError> {
         let managed = files
             .read("ha/resources.cfg")?

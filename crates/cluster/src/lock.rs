@@ -32,9 +32,6 @@ impl Lock {
     /// Tries once to acquire the lock. `at` is the time since the process started.
     ///
     /// If another node holds the lock, pmxcfs is requested to let it expire, so that a later call can succeed.
-    ///
-    /// # Errors
-    /// The lock directory cannot be created, so the lock is not held.
     pub fn try_acquire(
         &mut self,
         files: &impl SharedFiles,

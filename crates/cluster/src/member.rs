@@ -155,9 +155,6 @@ impl Member {
     }
 
     /// Stores the remaining changes when the agent stops, and reports that it stopped.
-    ///
-    /// # Errors
-    /// The shared files cannot be read or written.
     pub fn stop(&mut self, files: &impl SharedFiles, round: Round) -> Result<(), FilesError> {
         self.queue_notes(round.notes);
         let clock = Clock {

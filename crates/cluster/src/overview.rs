@@ -65,9 +65,6 @@ pub struct VmOverview {
 
 impl Overview {
     /// Reads the shared data. Blocks.
-    ///
-    /// # Errors
-    /// The shared files could not be read.
     pub fn read(
         files: &impl SharedFiles,
         members: &Members,

@@ -20,9 +20,6 @@ use vm_autoscale_pve::config_file::ConfigLines;
 use vm_autoscale_pve::{VmConfig, read_notes};
 
 /// The changes of `rightsize` that can be undone in the guest `vm` of `node`. Does not wait for a missing file.
-///
-/// # Errors
-/// The guest has a record, and that or another of its files cannot be read.
 pub fn rightsized(
     files: &impl SharedFiles,
     node: &NodeName,
@@ -68,9 +65,6 @@ pub struct OwnedConfig {
 
 impl OwnedConfig {
     /// Reads the guest `vm` of `node`.
-    ///
-    /// # Errors
-    /// The guest is not on the node, or its configuration or shared data cannot be read.
     pub fn read(files: &impl SharedFiles, node: &NodeName, vm: VmId) -> Result<Self, Denied> {
         let text = read_config_text(files, node, vm)?;
         let facts = VmFacts::find(files, node, vm, &text)?;
@@ -105,9 +99,6 @@ impl OwnedConfig {
     }
 
     /// The settings `own` with the limits that `manage` and users have set for the guest.
-    ///
-    /// # Errors
-    /// These limits cannot be read.
     pub fn with_limits(
         &self,
         files: &impl SharedFiles,
@@ -117,9 +108,6 @@ impl OwnedConfig {
     }
 
     /// The limits that `manage` and users have set for the guest.
-    ///
-    /// # Errors
-    /// They cannot be read.
     pub fn limits(&self, files: &impl SharedFiles) -> Result<UserLimits, FilesError> {
         let users = crate::user_settings::read(files, self.vm)?;
         let is_own = users.identity().can_be(self.config.identity());
@@ -131,9 +119,6 @@ impl OwnedConfig {
     }
 
     /// What `prepare` and `rightsize` have done to the guest.
-    ///
-    /// # Errors
-    /// The record cannot be read.
     pub fn preparation(&self, files: &impl SharedFiles) -> Result<Preparation<'_>, FilesError> {
         Ok(self.with_record(read_record(files, self.vm)?))
     }
@@ -322,9 +307,6 @@ impl OwnedConfig {
     }
 
     /// Stores that `pct set` has made `change`.
-    ///
-    /// # Errors
-    /// The files cannot be read or written.
     pub fn end_change(&self, files: &impl SharedFiles, change: &Change) -> Result<(), Denied> {
         self.finish(files, &self.apply(files, change, false)?)
     }
@@ -384,9 +366,6 @@ impl OwnedConfig {
 
     /// Takes our pending values out of a hibernated VM, until a repair after its resume. The caller has held the VM's lock since
     /// [`Self::read`].
-    ///
-    /// # Errors
-    /// The files cannot be read or written.
     pub fn withhold(&self, files: &impl SharedFiles) -> Result<(), Denied> {
         if self.config.is_hibernated()
             && let Some((record, lines)) = self.preparation(files)?.withhold()
@@ -398,9 +377,6 @@ impl OwnedConfig {
     }
 
     /// Gives a new clone the percentages of its template, and keeps it prepared for them. Limits of its own have precedence.
-    ///
-    /// # Errors
-    /// The files cannot be read or written.
     pub fn inherit_limits(&self, files: &impl SharedFiles) -> Result<(), Denied> {
         let preparation = self.preparation(files)?;
         // The template can have been deleted.
@@ -420,9 +396,6 @@ impl OwnedConfig {
 
     /// Removes the line in the notes and the shared data of a released VM, if pending values of this program replace all that they
     /// record. The caller has held the VM's lock since [`Self::read`].
-    ///
-    /// # Errors
-    /// The files cannot be read or written.
     pub fn remove_spent_line(&self, files: &impl SharedFiles) -> Result<(), Denied> {
         let (preparation, left) = (self.preparation(files)?, self.agents_options());
         let pending = preparation.pending_of_editions();

@@ -15,9 +15,6 @@ use super::mounted::file_existed;
 const FILE_BYTES: u64 = 16 << 10;
 
 /// The pause of the whole cluster. A file that cannot be parsed also counts as a pause.
-///
-/// # Errors
-/// It is unknown whether there is a pause.
 pub fn for_cluster(files: &impl SharedFiles) -> Result<Option<Pause>, FilesError> {
     let text = files.read(PAUSE)?;
     Ok(text.map(|text| Pause {
@@ -27,9 +24,6 @@ pub fn for_cluster(files: &impl SharedFiles) -> Result<Option<Pause>, FilesError
 }
 
 /// Pauses the whole cluster.
-///
-/// # Errors
-/// The file cannot be written.
 pub fn pause_cluster(files: &impl SharedFiles, pause: &Pause) -> Result<(), FilesError> {
     check_format(files, PAUSE, Format::Pause)?;
     files.replace(PAUSE, &(pause.encode()? + "\n"))
@@ -45,9 +39,6 @@ pub fn resume_cluster(files: &impl SharedFiles) -> Result<bool, FilesError> {
 }
 
 /// The pause of this node, from its own disk or from the spare of that file.
-///
-/// # Errors
-/// It is unknown whether there is a pause.
 pub fn for_node(layout: &Layout) -> io::Result<Option<Pause>> {
     // The spare comes first: a node that has one can have a broken disk.
     let [path, spare] = layout.with_spare(layout.pause_file());
@@ -85,9 +76,6 @@ pub fn effective_for_node(layout: &Layout) -> Option<Pause> {
 }
 
 /// Pauses this node. Returns the error of the disk if the pause is only in memory, until the node reboots.
-///
-/// # Errors
-/// The file cannot be written.
 pub fn pause_node(layout: &Layout, pause: &Pause) -> io::Result<Option<io::Error>> {
     let save = |path: &Path| vm_autoscale_host::save(path, pause);
     let refusal = layout.write_or_spare(layout.pause_file(), save)?;

@@ -41,9 +41,6 @@ pub(super) fn managed_path(vm: VmId) -> String {
 }
 
 /// Notes that `manage` has opted `vm` in `at` this time.
-///
-/// # Errors
-/// The file cannot be written.
 pub fn note_managed(files: &impl SharedFiles, vm: VmId, at: Moment) -> Result<(), FilesError> {
     let text = serde_json::to_string(&LastManage { at })? + "\n";
     files.replace(&managed_path(vm), &text)
@@ -61,9 +58,6 @@ pub fn is_outdated(files: &impl SharedFiles, vm: VmId, since: Moment) -> bool {
 }
 
 /// The guests whose release no agent has taken up.
-///
-/// # Errors
-/// The requests cannot be listed.
 pub fn requested_releases(files: &impl SharedFiles) -> Result<Vec<VmId>, FilesError> {
     files.guests(&directory())
 }
@@ -79,9 +73,6 @@ fn path(vm: VmId) -> String {
 
 /// Asks the agent of the VM's node to release `vm`. The request counts as newer than the last `manage`, also if the clock
 /// of that node is ahead.
-///
-/// # Errors
-/// The request cannot be written.
 pub fn request_release(
     files: &impl SharedFiles,
     vm: VmId,

@@ -16,9 +16,6 @@ pub fn released_path(vm: VmId) -> String {
 }
 
 /// Sets or removes the mark of `vm`.
-///
-/// # Errors
-/// The mark cannot be written or removed.
 pub fn mark_released(
     files: &impl SharedFiles,
     vm: VmId,

@@ -229,9 +229,6 @@ impl AgentReport {
     }
 
     /// The reports of all nodes. A report that is damaged or has an unknown format is `None`.
-    ///
-    /// # Errors
-    /// The shared files could not be read.
     pub fn read_all(files: &impl SharedFiles) -> Result<Vec<(NodeName, Option<Self>)>, FilesError> {
         let mut reports = Vec::new();
         for name in files.list(NODES)? {
@@ -247,9 +244,6 @@ impl AgentReport {
 }
 
 /// What the nodes of the cluster allow for virtio-mem. `node` is this one, and has `address_bits`.
-///
-/// # Errors
-/// The shared files could not be read.
 pub fn virtio_mem_support(
     files: &impl SharedFiles,
     node: &NodeName,

@@ -48,9 +48,6 @@ impl Stored for LastGood {
 }
 
 /// Reads the configuration of the cluster, if there is one. Blocks.
-///
-/// # Errors
-/// The file cannot be read, for example because /etc/pve is not mounted.
 pub fn read_settings(files: &impl SharedFiles) -> Result<Option<String>, FilesError> {
     files.read_settled(CONFIG)
 }
@@ -63,9 +60,6 @@ pub fn text_digest(text: &str) -> String {
 }
 
 /// The active settings, for commands. Blocks.
-///
-/// # Errors
-/// The node's own file cannot be used.
 pub fn read_active_settings<N: NotifySection>(
     layout: &Layout,
 ) -> Result<ValidConfig<N>, LoadError> {
@@ -73,9 +67,6 @@ pub fn read_active_settings<N: NotifySection>(
 }
 
 /// Combines the node's own file with the configuration of the cluster, or with its last valid version.
-///
-/// # Errors
-/// The node's own file cannot be used.
 pub fn active_settings<N: NotifySection>(
     layout: &Layout,
     known: &SharedSettings,
@@ -85,9 +76,6 @@ pub fn active_settings<N: NotifySection>(
 }
 
 /// Like [`active_settings`], with `own` as the node's settings. `file` is their name in messages.
-///
-/// # Errors
-/// `own` cannot be used.
 pub fn active_settings_with<N: NotifySection>(
     layout: &Layout,
     own: &[u8],
@@ -150,9 +138,6 @@ impl SharedSettings {
     }
 
     /// Stores a copy of valid settings on the node's own disk.
-    ///
-    /// # Errors
-    /// The copy cannot be written.
     pub fn write_local_copy(&self, layout: &Layout) -> std::io::Result<()> {
         let Self::Text(text) = self else {
             return Ok(());

@@ -30,9 +30,6 @@ pub(super) fn read(files: &impl SharedFiles, vm: VmId) -> Result<UserSettings, F
 }
 
 /// The settings of the users for each guest that `is_here` selects, or the reason why they are unknown.
-///
-/// # Errors
-/// The files cannot be listed.
 pub fn read_user_settings(
     files: &impl SharedFiles,
     is_here: impl Fn(VmId) -> bool,
@@ -72,9 +69,6 @@ pub fn change_user_settings<E: From<Denied>>(
 
 /// Removes the settings of the users for `vm`, which the user `by` releases. Those of root stay unless root releases the
 /// guest: its user could otherwise get rid of them with `release` and `manage`.
-///
-/// # Errors
-/// The settings cannot be read or written.
 pub fn release_user_settings(
     files: &impl SharedFiles,
     node: &NodeName,

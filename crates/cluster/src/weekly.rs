@@ -76,9 +76,6 @@ fn known(files: &impl SharedFiles) -> BTreeSet<VmId> {
 }
 
 /// Shares the figures of this node, if they have news or the shared ones are old. A single node shares nothing.
-///
-/// # Errors
-/// The shared files cannot be read or written.
 pub fn share(files: &impl SharedFiles, own: NodeWeek) -> Result<(), FilesError> {
     let members: Members = read_list(files, ".members")?;
     if members.cluster.is_none() {
@@ -118,9 +115,6 @@ pub struct Draft {
 
 impl Draft {
     /// Joins the figures of this node with those that the other nodes have shared. Changes nothing.
-    ///
-    /// # Errors
-    /// The shared files cannot be read.
     pub fn gather(files: &impl SharedFiles, own: NodeWeek) -> Result<Self, FilesError> {
         let members: Members = read_list(files, ".members")?;
         let vms: VmList = read_list(files, ".vmlist")?;
@@ -218,9 +212,6 @@ impl Sender {
     /// Returns false if another agent holds the lock; then begin again later with [`Self::is_due`].
     ///
     /// The marker follows the message. If the agent dies between them, the summary is sent twice rather than never.
-    ///
-    /// # Errors
-    /// As for [`Self::is_due`].
     pub fn send(
         &mut self,
         files: &impl SharedFiles,

@@ -54,17 +54,11 @@ pub struct ValidConfig<N> {
 }
 
 /// Reads the file `path`.
-///
-/// # Errors
-/// The file is missing, too large, not a regular file or not readable, or it has faults.
 pub fn load<N: NotifySection>(path: &Path) -> Result<ValidConfig<N>, LoadError> {
     read(&contents(path)?, path)
 }
 
 /// The content of the file `path`.
-///
-/// # Errors
-/// The file is missing, too large, not a regular file, or not readable.
 pub fn contents(path: &Path) -> Result<Vec<u8>, LoadError> {
     let unreadable = |source: io::Error| match source.kind() {
         io::ErrorKind::NotFound => LoadError::Missing(path.to_owned()),
@@ -106,18 +100,11 @@ pub struct Text<'a> {
 }
 
 /// Parses the content of a file; `path` is the name of the file in messages.
-///
-/// # Errors
-/// [`LoadError::Invalid`] with all faults.
 pub fn read<N: NotifySection>(bytes: &[u8], path: &Path) -> Result<ValidConfig<N>, LoadError> {
     read_over(bytes, path, None)
 }
 
 /// Parses the content of the node's file over the settings of the cluster (name and text of their file).
-///
-/// # Errors
-/// [`LoadError::Cluster`] with the faults of the cluster's file, or [`LoadError::Invalid`] with the faults of both
-/// files together.
 pub fn read_over<N: NotifySection>(
     bytes: &[u8],
     path: &Path,

@@ -156,9 +156,6 @@ impl Provenance {
     /// The settings of the VM `id` at the time `now` with their origins; the first one is the profile.
     ///
     /// `tagged` is the profile that the VM's tag selects. A profile in the VM's section takes precedence.
-    ///
-    /// # Errors
-    /// The profile does not exist.
     pub fn vm(
         &self,
         id: VmId,

@@ -140,9 +140,6 @@ const COST: i128 = 3_600_000 * 1000 * 1024 * 10_000;
 
 impl Reader {
     /// The ledger of `period`: of all VMs, or of `vm` by day. `now` is the end of an interruption that still lasts.
-    ///
-    /// # Errors
-    /// The database is not readable, or the time zone does not have the days.
     pub fn ledger(
         &self,
         node: NodeName,

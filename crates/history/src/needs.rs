@@ -35,9 +35,6 @@ pub struct DailyPeak {
 
 impl Reader {
     /// The spans of CPU and of memory in which the need of `vm` is known, oldest first.
-    ///
-    /// # Errors
-    /// The guest has no samples, or the database is not readable.
     pub fn needs(
         &self,
         vm: VmId,
@@ -66,9 +63,6 @@ impl Reader {
 
     /// The peaks of CPU and of memory on each day before `to`, oldest first. Memory goes back to the first sample, and CPU
     /// as far as hours are kept: the row of a day lacks its busiest minute.
-    ///
-    /// # Errors
-    /// The guest has no samples, or the database is not readable.
     pub fn daily_peaks(&self, vm: VmId, to: Moment) -> Result<[Vec<DailyPeak>; 2], HistoryError> {
         let (guest, _) = self.guest(vm)?;
         let read = |resource, query: &str| {
@@ -94,9 +88,6 @@ impl Reader {
     }
 
     /// The last maximum of the CPU and of the memory of `vm` before `now`, with the time since which the guest has it.
-    ///
-    /// # Errors
-    /// The guest has no samples, or the database is not readable.
     pub fn maximums(
         &self,
         vm: VmId,

@@ -27,9 +27,6 @@ pub struct MemoryHour {
 
 impl Reader {
     /// The hours in which one of `guests` ran, oldest first. Each guest comes with its configured MiB.
-    ///
-    /// # Errors
-    /// The database is not readable.
     pub fn memory_by_hour(
         &self,
         guests: impl Iterator<Item = (VmId, f64)>,

@@ -236,9 +236,6 @@ impl Reader {
     /// The pressure events of CPU and of memory that `vm` showed since `from`: one for each kind and day with the largest
     /// size, and those that last at `now`. Pressure that 0.3.0 has stored is left out if the samples of its day show
     /// ample memory.
-    ///
-    /// # Errors
-    /// The guest has no samples, or the database is not readable.
     pub fn pressure_events(
         &self,
         vm: VmId,

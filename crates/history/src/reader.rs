@@ -48,9 +48,6 @@ pub struct Reader {
 
 impl Reader {
     /// Opens the database `path`.
-    ///
-    /// # Errors
-    /// The database does not exist or is not readable.
     pub fn open(path: &Path) -> Result<Self, HistoryError> {
         if matches!(path.try_exists(), Ok(false)) {
             return Err(HistoryError::Missing(path.to_owned()));
@@ -86,9 +83,6 @@ impl Reader {
 
     /// The time since which `guest` has its number, rounded up to seconds: `now` if only other guests with this number
     /// are recorded, and `None` if no other one is.
-    ///
-    /// # Errors
-    /// The database is not readable.
     pub fn vmid_assigned_at(
         &self,
         guest: &Guest,

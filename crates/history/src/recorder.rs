@@ -71,9 +71,6 @@ pub struct Recorder {
 impl Recorder {
     /// Starts the thread that writes the samples to the database `path`, and the ledger to [`super::LEDGER_FILE`]
     /// beside it.
-    ///
-    /// # Errors
-    /// The thread cannot be started.
     pub fn start(path: PathBuf) -> std::io::Result<Self> {
         let (entries, inbox) = sync_channel(WAITING);
         let (reports, news) = channel();

@@ -51,9 +51,6 @@ impl LocalBudgetUse {
 
 impl Reader {
     /// The resource use in the day and the month of `now`. The reader must have opened the ledger.
-    ///
-    /// # Errors
-    /// The database is not readable.
     pub fn spent(&self, now: Moment, zone: &Zone) -> Result<LocalBudgetUse, HistoryError> {
         spent(&self.db, now, zone).map_err(|why| self.unreadable(why))
     }

@@ -61,10 +61,6 @@ pub struct Columns {
 impl Reader {
     /// The samples of `vm` from `from` to `to`. Without a `step`, the length of the time determines it. A span starts
     /// at a multiple of the step, in UTC.
-    ///
-    /// # Errors
-    /// The VM has no samples, the database is not readable, the step is not a whole number of minutes, or the database
-    /// no longer has samples with this step.
     pub fn series(
         &self,
         vm: VmId,

@@ -130,18 +130,12 @@ impl Trends {
 
 impl Reader {
     /// The trends of `vm` at `now`, from the samples of this node. `most` has the known maximums of the VM.
-    ///
-    /// # Errors
-    /// The VM has no samples, or the database is not readable.
     pub fn trends(&self, vm: VmId, most: &[Amount], now: Moment) -> Result<Trends, HistoryError> {
         Ok(self.trend_samples(vm, None, now)?.trends(vm, most, now))
     }
 
     /// The samples for the trends of `vm` at `now`. If the agent manages the VM, `managed` has its kind: without
     /// samples, its trends are then unknown.
-    ///
-    /// # Errors
-    /// As [`Self::trends`].
     pub fn trend_samples(
         &self,
         vm: VmId,
@@ -219,9 +213,6 @@ impl TrendSamples {
 
 impl Reader {
     /// The largest need of `guest` in each quarter of an hour of the last two weeks, in cores or MiB, oldest first.
-    ///
-    /// # Errors
-    /// The VM has no samples, or the database is not readable.
     pub fn peaks(
         &self,
         guest: &Guest,

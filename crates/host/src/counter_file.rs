@@ -45,9 +45,6 @@ impl CounterFile {
 
     /// Reads the file; `None` if `parse` does not accept its text. If the open file gives no value, the function reads the
     /// file that is at the path now.
-    ///
-    /// # Errors
-    /// As [`read_counters`].
     pub fn read<T>(&mut self, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>, ReadError> {
         if let Some(value) = self.open.as_ref().and_then(|open| open.read(&parse)) {
             return Ok(Some(value));

@@ -21,9 +21,6 @@ impl CpuTimes {
     ///
     /// Used time has the same parts as in Proxmox VE: user, nice, system, irq, softirq and steal, but not iowait. The
     /// time of guests is part of user (ProcFSTools.pm: read_proc_stat).
-    ///
-    /// # Errors
-    /// When the file cannot be read or parsed.
     pub fn read(proc: &Path) -> Result<Self, ReadError> {
         let path = proc.join("stat");
         let text = read_text(&path)?;

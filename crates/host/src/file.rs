@@ -81,17 +81,11 @@ impl ReadError {
 
 /// Reads the whole file at `path`. The function ignores the reported file size: /proc reports 0, and the size of a file
 /// in pmxcfs can be a second old, since the kernel caches attributes of FUSE files.
-///
-/// # Errors
-/// When the file cannot be opened or read, or is larger than [`FILE_MAX`].
 pub fn read_bytes(path: &Path) -> Result<Vec<u8>, ReadError> {
     read_bounded(path, FILE_MAX)
 }
 
 /// Reads a file that the agent wrote itself. A file above the size limit is not opened.
-///
-/// # Errors
-/// As [`read_bytes`], with a larger limit.
 pub fn read_own(path: &Path) -> Result<Vec<u8>, ReadError> {
     if path.metadata().is_ok_and(|file| file.len() > OWN_MAX) {
         return Err(ReadError::TooLarge {
@@ -103,9 +97,6 @@ pub fn read_own(path: &Path) -> Result<Vec<u8>, ReadError> {
 }
 
 /// Reads the first `most` bytes of the file at `path`.
-///
-/// # Errors
-/// When the file cannot be opened or read.
 pub fn read_start(path: &Path, most: u64) -> io::Result<Vec<u8>> {
     // This capacity holds most files at once: the kernel generates no more of a file than the buffer can hold.
     let mut bytes = Vec::with_capacity(4096);
@@ -131,9 +122,6 @@ fn read_bounded(path: &Path, most: u64) -> Result<Vec<u8>, ReadError> {
 }
 
 /// The value of `result`; `None` if its file [is missing](ReadError::is_missing).
-///
-/// # Errors
-/// Any other error of `result`.
 pub fn unless_missing<T>(result: Result<T, ReadError>) -> Result<Option<T>, ReadError> {
     match result {
         Err(error) if error.is_missing() => Ok(None),
@@ -142,18 +130,12 @@ pub fn unless_missing<T>(result: Result<T, ReadError>) -> Result<Option<T>, Read
 }
 
 /// Reads `path` as text; invalid UTF-8 becomes `U+FFFD`.
-///
-/// # Errors
-/// As [`read_bytes`].
 pub fn read_text(path: &Path) -> Result<String, ReadError> {
     read_text_up_to(path, FILE_MAX)
 }
 
 /// Reads a file of a process or a control group. The kernel returns such a file in one call, so this saves the call
 /// that would find its end.
-///
-/// # Errors
-/// As [`read_bytes`].
 pub fn read_counters(path: &Path) -> Result<String, ReadError> {
     let mut page = [0; COUNTERS_MAX];
     match File::open(path).and_then(|mut file| file.read(&mut page)) {
@@ -169,9 +151,6 @@ pub fn read_counters(path: &Path) -> Result<String, ReadError> {
 }
 
 /// Reads `path` as text of at most `most` bytes.
-///
-/// # Errors
-/// As [`read_bytes`], with the limit `most`.
 pub fn read_text_up_to(path: &Path, most: u64) -> Result<String, ReadError> {
     let bytes = read_bounded(path, most)?;
     Ok(String::from_utf8(bytes)
@@ -179,9 +158,6 @@ pub fn read_text_up_to(path: &Path, most: u64) -> Result<String, ReadError> {
 }
 
 /// Passes the lines of `path` to `take` one by one, until `take` returns `Break`. The whole file is never in memory.
-///
-/// # Errors
-/// When the file cannot be opened or read, or more than [`LIST_MAX`] bytes were read.
 pub fn read_lines(
     path: &Path,
     mut take: impl FnMut(&str) -> ControlFlow<()>,

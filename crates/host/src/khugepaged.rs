@@ -40,9 +40,6 @@ pub fn keeps_refilling(layout: &Layout) -> bool {
 }
 
 /// Keeps khugepaged from refilling huge pages, unless the admin has set it. Returns whether it has changed the setting.
-///
-/// # Errors
-/// A mark or a setting cannot be written.
 pub fn stop_refills(layout: &Layout) -> io::Result<bool> {
     if !refills(layout) || !MAX_PTES_NONE.is_untouched(layout) {
         return Ok(false);
@@ -55,9 +52,6 @@ pub fn stop_refills(layout: &Layout) -> io::Result<bool> {
 }
 
 /// Undoes [`stop_refills`], except for a value that the admin has set since. Returns whether it has changed a setting.
-///
-/// # Errors
-/// A setting cannot be written, or a mark cannot be removed.
 pub fn restore(layout: &Layout) -> io::Result<bool> {
     let limit = MAX_PTES_NONE.restore(layout)?;
     let shrinker = SHRINK_UNDERUSED.restore(layout)?;

@@ -38,9 +38,6 @@ impl NodeMemory {
     }
 
     /// The part of the ZFS cache that ZFS frees under memory pressure; zero without ZFS.
-    ///
-    /// # Errors
-    /// When the ZFS statistics exist but cannot be read or parsed.
     pub fn arc_reclaimable(proc: &Path) -> Result<Mib, ReadError> {
         let path = proc.join("spl/kstat/zfs/arcstats");
         match read_text(&path) {

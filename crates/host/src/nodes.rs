@@ -18,9 +18,6 @@ pub fn huge_pages_free(sys: &Path, size: Mib) -> Mib {
 }
 
 /// The memory of the NUMA node `number` under `sys` that programs can allocate: free memory and inactive file cache.
-///
-/// # Errors
-/// When the NUMA node does not exist, or its statistics cannot be parsed.
 pub fn memory_node_free(sys: &Path, number: u64) -> Result<Mib, ReadError> {
     let path = sys.join(format!("devices/system/node/node{number}/meminfo"));
     let text = read_text(&path)?;

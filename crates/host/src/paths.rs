@@ -257,9 +257,6 @@ impl Layout {
 
     /// Calls `write` for `path` in the data directory, and for its spare if the system refuses that. Returns the refusal if
     /// the spare was written.
-    ///
-    /// # Errors
-    /// The error for `path`, if neither place was written.
     pub fn write_or_spare(
         &self,
         path: PathBuf,

@@ -7,9 +7,6 @@ use std::time::Duration;
 use super::file::{ReadError, read_text};
 
 /// Reads from a pressure file how long at least one task has waited, in total since the counter started.
-///
-/// # Errors
-/// When the file cannot be read (PSI may be switched off) or parsed.
 pub fn time_stalled(path: &Path) -> Result<Duration, ReadError> {
     let text = read_text(path)?;
     total(&text).ok_or_else(|| ReadError::content(path, "expected a line 'some'"))

@@ -28,9 +28,6 @@ pub fn write_atomic(path: &Path, bytes: &[u8], how: WriteOptions) -> io::Result<
 }
 
 /// As [`write_atomic`], through the file `temporary`, which no other writer may use.
-///
-/// # Errors
-/// As [`write_atomic`].
 pub fn write_atomic_via(
     temporary: &Path,
     path: &Path,

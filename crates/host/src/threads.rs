@@ -58,9 +58,6 @@ impl Threads {
     }
 
     /// Runs `work` in one of the threads.
-    ///
-    /// # Errors
-    /// [`NoAnswer`].
     pub async fn run<T: Send + 'static>(
         &'static self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -70,9 +67,6 @@ impl Threads {
 
     /// As [`Self::run`], for one `subject`, such as a guest or a file. While earlier work for the subject hangs, this fails
     /// at once, so that retries do not take the threads of the other subjects.
-    ///
-    /// # Errors
-    /// [`NoAnswer`].
     pub async fn run_for<T: Send + 'static>(
         &'static self,
         subject: impl Hash,

@@ -41,9 +41,6 @@ impl<T: Send + 'static> Writer<T> {
     }
 
     /// Writes the waiting items and then `last`.
-    ///
-    /// # Errors
-    /// Not all items were written within `limit`.
     pub async fn close(self, last: Option<T>, limit: Duration) -> Result<(), NoAnswer> {
         let Self { queue, task } = self;
         let written = timeout(limit, async move {

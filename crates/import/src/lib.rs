@@ -99,10 +99,6 @@ pub enum ImportError {
 }
 
 /// Converts the file of an old tool. `file` is its name in messages.
-///
-/// # Errors
-/// The file is not valid YAML or not from an old tool, the host of this node cannot be found in the file, or the
-/// result is too large.
 pub fn import(bytes: &[u8], file: &Path, options: &Options) -> Result<Import, ImportError> {
     let unreadable = |faults| {
         ImportError::Unreadable(Invalid {

@@ -67,9 +67,6 @@ impl Format {
     }
 
     /// Checks that a file with the text `json` may be replaced or removed. A damaged file may.
-    ///
-    /// # Errors
-    /// The text has an unknown version.
     pub fn check(self, json: impl AsRef<[u8]>) -> Result<(), UnknownFormat> {
         let header: Header = serde_json::from_slice(json.as_ref()).unwrap_or_default();
         let version = if self.has_version_field() {
@@ -117,9 +114,6 @@ pub trait Stored: Serialize + DeserializeOwned {
     const FORMAT: Format;
 
     /// The JSON text with the version.
-    ///
-    /// # Errors
-    /// The value is no JSON object.
     fn encode(&self) -> serde_json::Result<String> {
         serde_json::to_string(&WithFormat {
             value: self,
@@ -128,9 +122,6 @@ pub trait Stored: Serialize + DeserializeOwned {
     }
 
     /// Reads the JSON text of this or an earlier release.
-    ///
-    /// # Errors
-    /// The text has another format, or is damaged.
     fn decode(json: impl AsRef<[u8]>) -> Result<Self, DecodeError> {
         Self::FORMAT.check(json.as_ref())?;
         Ok(serde_json::from_slice(json.as_ref())?)

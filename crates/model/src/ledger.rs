@@ -162,9 +162,6 @@ pub struct Period {
 
 impl Period {
     /// The days from `first` to `last`.
-    ///
-    /// # Errors
-    /// A sentence: there is no such day, or there are too many.
     pub fn new(first: Date, last: Date) -> Result<Self, &'static str> {
         let most = first.checked_add(jiff::Span::new().days(365));
         match most {
@@ -177,17 +174,11 @@ impl Period {
     }
 
     /// All days of the month of `day`.
-    ///
-    /// # Errors
-    /// As [`Self::new`].
     pub fn month_of(day: Date) -> Result<Self, &'static str> {
         Self::new(day.first_of_month(), day.last_of_month())
     }
 
     /// All days of a month such as `2026-12`.
-    ///
-    /// # Errors
-    /// The text is not a month.
     pub fn month_from(text: &str) -> Result<Self, &'static str> {
         let first = (text.len() == 7).then(|| format!("{text}-01").parse().ok());
         let first = first.flatten().ok_or("expected a month such as 2026-12")?;

@@ -434,9 +434,6 @@ impl Settings {
     }
 
     /// The settings of `vm`. For a guest that did not opt in: those that it would have with a plain tag.
-    ///
-    /// # Errors
-    /// The settings are invalid.
     pub fn after_opt_in(&self, vm: &Candidate<'_>) -> Result<Cow<'_, VmSettings>, String> {
         match self.selection(vm) {
             Selection::Managed(settings) => Ok(settings),

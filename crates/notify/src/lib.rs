@@ -76,9 +76,6 @@ pub struct UnknownChannel {
 
 /// Sends a test message through each channel and calls the heartbeat, or tests only the one named `only`. Returns the
 /// answers by name.
-///
-/// # Errors
-/// If no channel is named `only`.
 pub async fn test(
     settings: &Settings,
     only: Option<&str>,
@@ -99,9 +96,6 @@ pub async fn test(
 
 /// Sends `event` at once through each channel whose route accepts it, or through the one named `only`. Returns the
 /// answers by name.
-///
-/// # Errors
-/// If no channel is named `only`.
 pub async fn send_now(
     settings: &Settings,
     only: Option<&str>,

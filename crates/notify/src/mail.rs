@@ -10,9 +10,6 @@ use super::message::Message;
 use vm_autoscale_model::Moment;
 
 /// The e-mail for `message`. The header `To` shows all recipients.
-///
-/// # Errors
-/// An address is invalid.
 pub(super) fn build(
     message: &Message,
     from: &Mailbox,

@@ -104,9 +104,6 @@ impl MessageEvent {
 
 impl Message {
     /// The message for `batch`, with times in `zone` and the admin's `templates`.
-    ///
-    /// # Errors
-    /// If a template cannot be rendered.
     pub(super) fn compose(
         batch: &Batch,
         node: &NodeName,
@@ -135,9 +132,6 @@ impl Message {
     }
 
     /// The message for `event`, which has been in no queue.
-    ///
-    /// # Errors
-    /// If a template cannot be rendered.
     pub(super) fn of_event(
         event: &Event,
         node: &NodeName,
@@ -163,9 +157,6 @@ impl Message {
     }
 
     /// A test message for the channel `name`.
-    ///
-    /// # Errors
-    /// If a template cannot be rendered.
     pub(super) fn test(
         name: &str,
         node: &NodeName,

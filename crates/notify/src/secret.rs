@@ -91,9 +91,6 @@ enum SecretError {
 
 impl SecretSource {
     /// Reads the secret. `credentials` is the directory with the credentials of the service.
-    ///
-    /// # Errors
-    /// The file or the credential is missing, too large, empty or not UTF-8, or it does not answer.
     pub(super) async fn read(&self, credentials: Option<&Path>) -> Result<Secret, SendResult> {
         let secret = match (self, credentials) {
             (Self::Inline(secret), _) => Ok(secret.clone()),

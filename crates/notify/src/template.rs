@@ -50,9 +50,6 @@ impl From<TemplateError> for SendResult {
 }
 
 /// Renders `source` with `values`.
-///
-/// # Errors
-/// The template is invalid or uses an unknown value, or the result is too long or not valid JSON.
 pub(super) fn render(
     source: &str,
     makes: TemplateFormat,

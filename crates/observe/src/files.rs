@@ -173,9 +173,6 @@ impl Files {
     }
 
     /// Reads the pools, the registered tags and the ballooning target again if they are due.
-    ///
-    /// # Errors
-    /// They were not read within [`DATACENTER_KEPT`], so it is unknown which guests are excluded.
     fn refresh_datacenter(&mut self) -> Result<(), String> {
         let age = (self.datacenter.as_ref()).map_or(Duration::MAX, |(at, _)| at.elapsed());
         if age < DATACENTER_EVERY {

@@ -161,9 +161,6 @@ impl StatsTracker {
     ///
     /// Only values of the same time are compared. The statistics can be seconds old while the balloon has moved since;
     /// the difference would then hide the need.
-    ///
-    /// # Errors
-    /// After the start of the agent, until it is known why the guest's total differs from the memory in QEMU.
     fn need(
         &mut self,
         given: GivenMemory,

@@ -94,9 +94,6 @@ impl Inspection {
 
 /// Inspects `vm` on `node`. `own` contains its limits. `fails_over` is whether high availability can start it on
 /// another node.
-///
-/// # Errors
-/// A sentence for an admin: the guest has no configuration here, or it is not readable.
 pub async fn inspect(
     layout: &Layout,
     node: &NodeName,
@@ -108,9 +105,6 @@ pub async fn inspect(
 }
 
 /// As [`inspect`], with advice for the configured sizes, where the agent has replaced them.
-///
-/// # Errors
-/// As [`inspect`].
 pub async fn inspect_as_configured(
     layout: &Layout,
     node: &NodeName,
@@ -162,9 +156,6 @@ pub struct ContainerReadings {
 
 impl ContainerReadings {
     /// Reads the container `vm`, which has this `config`.
-    ///
-    /// # Errors
-    /// The configuration has a fault, or the control group does not answer.
     pub async fn read(layout: &Layout, vm: VmId, config: &VmConfig) -> Result<Self, String> {
         check_readable(vm, config)?;
         let config = config.clone();
@@ -229,9 +220,6 @@ pub async fn moved_balloon(layout: &Layout, vm: VmId, config: &VmConfig) -> Opti
 
 impl VmReadings {
     /// Reads the VM `vm`, which has this `config`.
-    ///
-    /// # Errors
-    /// The configuration has a fault, or it is unknown whether the VM runs.
     pub async fn read(layout: &Layout, vm: VmId, config: &VmConfig) -> Result<Self, String> {
         check_readable(vm, config)?;
 
@@ -305,9 +293,6 @@ impl VmReadings {
 
     /// The least size of the balloon for the guest with this `config`. It includes DIMMs that the guest has not brought
     /// online, as the size of the balloon does.
-    ///
-    /// # Errors
-    /// The reason why the need is unknown.
     pub fn need(&self, config: &VmConfig) -> Result<Mib, String> {
         let answers = self.answers.clone().ok_or(CapabilityCause::NotRunning)??;
         let both = answers.allocated()?.zip(answers.guest_stats?);
@@ -446,9 +431,6 @@ pub(super) fn own_cache(stats: &GuestStats) -> Option<String> {
 }
 
 /// The nodes on which a guest can start: this one, and all others if it `fails_over`. Blocks.
-///
-/// # Errors
-/// The guest fails over, and the list of the other nodes cannot be read.
 pub fn start_nodes(layout: &Layout, fails_over: bool) -> Result<StartNodes, String> {
     let this_node = StartNode::read(layout);
     let limits = this_node.limits;

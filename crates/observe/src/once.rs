@@ -15,9 +15,6 @@ use super::reader::Depth;
 
 /// A snapshot in which all guests of `node` are read as the daemon reads those that are not managed. It queries no QEMU.
 /// Blocks.
-///
-/// # Errors
-/// The list of the guests cannot be read.
 pub fn snapshot_of_node(layout: &Layout, node: &NodeName) -> Result<Snapshot, String> {
     let listing = Files::new(layout.clone()).read_listing(OptionalFiles::default());
     let (listed, at, now) = (listing.vms?, Duration::ZERO, clock::now());

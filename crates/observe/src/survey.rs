@@ -48,9 +48,6 @@ impl LocalGuest {
     }
 
     /// The configuration, if it tells the size of the guest.
-    ///
-    /// # Errors
-    /// The reason why it does not.
     pub fn valid_config(&self) -> Result<&Arc<VmConfig>, String> {
         let config = self.config.as_ref().map_err(String::clone)?;
         match &config.size_problem {

@@ -62,9 +62,6 @@ pub struct Assessment {
 
 impl Assessment {
     /// Assesses the guest with the settings that it has, or would have if it were managed.
-    ///
-    /// # Errors
-    /// The settings, the limits or a reading of the guest are missing or faulty.
     pub fn new(
         inputs: &Inputs<'_, impl SharedFiles>,
         order: PrepareOrder,

@@ -380,9 +380,6 @@ fn has_lower_target<F>(inputs: &Inputs<'_, F>, size: Mib) -> Result<bool, Refusa
 
 /// The least size to which a release may move the balloon of `guest`, if that is known. Half of the margin is enough, because
 /// a guest that lacks only the other half is not under memory pressure.
-///
-/// # Errors
-/// The release would take memory from a guest whose need is unknown.
 fn least_balloon(guest: &OwnedConfig, readings: &VmReadings) -> Result<Option<Mib>, Refusal> {
     let need = readings.need(&guest.config).ok();
     // The need does not matter if the configured balloon is at least as large as the present one.
@@ -431,9 +428,6 @@ fn auto_ballooning(guest: &OwnedConfig) -> Option<ReleaseWarning> {
 }
 
 /// Whether `select.vms` manages the guest, regardless of its tags.
-///
-/// # Errors
-/// The pools cannot be read.
 pub fn is_listed<F>(inputs: &Inputs<'_, F>) -> Result<bool, Refusal> {
     let select = &inputs.settings.select;
     Ok(!select.vms.is_empty() && select.manages_by_list(&inputs.candidate()?))

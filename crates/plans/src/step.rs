@@ -69,9 +69,6 @@ pub enum RecordChange {
 
 impl RecordChange {
     /// Makes the change, which was `planned` for this guest.
-    ///
-    /// # Errors
-    /// The files cannot be read or written.
     pub fn apply(&self, files: &impl SharedFiles, planned: &OwnedConfig) -> Result<(), Denied> {
         match self {
             Self::Begin(change) => planned.begin_change(files, change),
@@ -115,9 +112,6 @@ pub enum FileEdit {
 impl FileEdit {
     /// Edits the file of a VM that was `planned` for, and that is `present` now. A VM that `runs` gets pending values. The
     /// caller has held the VM's lock since it read `present`.
-    ///
-    /// # Errors
-    /// The VM has changed since its options were planned, it would not start, or the files cannot be written.
     pub fn apply(
         &self,
         files: &impl SharedFiles,

@@ -10,9 +10,6 @@ use vm_autoscale_model::NodeName;
 
 /// The certificate with its chain, and the private key: the first line is `#` and the certificate's file name, then
 /// both follow in PEM. The administrator's own certificate (`pveproxy-ssl.pem`) is used if its key exists, too. Blocks.
-///
-/// # Errors
-/// When a file cannot be read.
 pub fn page_certificate(layout: &Layout) -> Result<String, ReadError> {
     let local = |name: &str| layout.pve_local().join(name);
     let own = (local("pveproxy-ssl.pem"), own_key(layout));
@@ -27,9 +24,6 @@ pub fn page_certificate(layout: &Layout) -> Result<String, ReadError> {
 }
 
 /// The certificates of `node` in PEM: the administrator's own, if there is one, and that of Proxmox VE. Blocks.
-///
-/// # Errors
-/// When a file cannot be read.
 pub fn certificates_of(layout: &Layout, node: &NodeName) -> Result<Vec<String>, ReadError> {
     let directory = layout.pve().join("nodes").join(node.as_str());
     let mut found = Vec::new();

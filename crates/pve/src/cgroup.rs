@@ -120,25 +120,16 @@ impl Cgroup {
     }
 
     /// Reads CPU time and throttling.
-    ///
-    /// # Errors
-    /// When the file cannot be read, or lacks `usage_usec`.
     pub fn cpu_stat(&self) -> Result<CpuStat, ReadError> {
         self.read("cpu.stat", "usage_usec", CpuStat::parse)
     }
 
     /// Reads the CPU limit; `None` means no limit.
-    ///
-    /// # Errors
-    /// When the file cannot be read or parsed.
     pub fn cpu_limit(&self) -> Result<Option<Cores>, ReadError> {
         self.read("cpu.max", "QUOTA PERIOD", parse_limit)
     }
 
     /// Reads the memory of the node that the VM uses.
-    ///
-    /// # Errors
-    /// When either file cannot be read or parsed.
     pub fn memory(&self) -> Result<MemoryUse, ReadError> {
         let current = self.bytes("memory.current")?;
         self.read("memory.stat", "file", |text| {
@@ -176,17 +167,11 @@ impl Cgroup {
     }
 
     /// The total time for which the VM's threads have waited for a CPU of the node, since the start of the VM.
-    ///
-    /// # Errors
-    /// When the kernel does not report this time.
     pub fn waited_for_cpu(&self) -> Result<Duration, ReadError> {
         time_stalled(&self.path.join("cpu.pressure"))
     }
 
     /// The total time for which at least one thread of the group has waited for memory.
-    ///
-    /// # Errors
-    /// When the file cannot be read or parsed.
     pub fn waited_for_memory(&self) -> Result<Duration, ReadError> {
         time_stalled(&self.path.join("memory.pressure"))
     }

@@ -82,9 +82,6 @@ pub struct OomCounters {
 
 impl OomCounters {
     /// Reads the counters of the control group in `directory`.
-    ///
-    /// # Errors
-    /// When the file cannot be read or parsed.
     pub fn read(directory: &Path) -> Result<Self, ReadError> {
         let path = directory.join("memory.events");
         let text = read_counters(&path)?;
@@ -138,9 +135,6 @@ impl ContainerCgroup {
     }
 
     /// Reads whether the container runs. If the control group does not exist, the container is stopped.
-    ///
-    /// # Errors
-    /// When the file cannot be read or parsed.
     pub fn run_state(&self) -> Result<ContainerRunState, ReadError> {
         let path = self.path.join("cgroup.events");
         let text = match read_text(&path) {
@@ -156,9 +150,6 @@ impl ContainerCgroup {
     }
 
     /// The number of CPUs that the container may use and that its programs see.
-    ///
-    /// # Errors
-    /// When the file cannot be read or parsed.
     pub fn cpus(&self) -> Result<u32, ReadError> {
         let path = self.path.join("cpuset.cpus.effective");
         cpu_count(read_text(&path)?.trim()).map_err(|why| missing_content(&path, why))
@@ -206,18 +197,12 @@ impl ContainerCgroup {
     }
 
     /// The number of processes of the container that any OOM killer has ended, also at the limit of a nested group.
-    ///
-    /// # Errors
-    /// When the file cannot be read or parsed.
     pub fn kills(&self) -> Result<u64, ReadError> {
         Ok(OomCounters::read(&self.path)?.kills)
     }
 
     /// The memory that the container may allocate before the agent can react: a tenth of the occupied memory, at least
     /// 64 MiB, and not above the container's size. The unused part of a gap below the hard limit is added.
-    ///
-    /// # Errors
-    /// When the container's memory or limit cannot be read.
     pub fn growth_capacity(&self) -> Result<Mib, ReadError> {
         const LEAST: Mib = Mib(64);
         let occupied = self.memory()?.occupied();
@@ -232,9 +217,6 @@ impl ContainerCgroup {
     }
 
     /// The bytes that the container has read from block devices (admin-guide/cgroup-v2.rst). Reads through ZFS are not among them.
-    ///
-    /// # Errors
-    /// When the file cannot be read.
     pub fn disk_reads(&self) -> Result<u64, ReadError> {
         let text = read_text(&self.path.join("io.stat"))?;
         let bytes = text
@@ -254,17 +236,11 @@ impl ContainerCgroup {
 
     /// Reads the present size: the `memory` to which the soft limit belongs, and at most the hard limit. `None` means no
     /// limit.
-    ///
-    /// # Errors
-    /// When a file cannot be read or parsed.
     pub fn memory_limit(&self) -> Result<Option<Mib>, ReadError> {
         Ok(self.limits()?.map(|(size, _)| size))
     }
 
     /// Reads the present size and the hard limit. `None` means no limit.
-    ///
-    /// # Errors
-    /// When a file cannot be read or parsed.
     pub fn limits(&self) -> Result<Option<(Mib, Mib)>, ReadError> {
         let soft = self.limit("memory.high")?.and_then(size_of_soft_limit);
         let hard = self.hard_limit()?;
@@ -272,9 +248,6 @@ impl ContainerCgroup {
     }
 
     /// Reads the hard limit (`memory.max`); `None` means no limit.
-    ///
-    /// # Errors
-    /// When the file cannot be read or parsed.
     pub fn hard_limit(&self) -> Result<Option<Mib>, ReadError> {
         Ok(self.limit("memory.max")?.map(Mib::from_bytes))
     }
@@ -293,43 +266,28 @@ impl ContainerCgroup {
 
     /// Sets the soft limit (`memory.high`) to the value that belongs to a `memory` of `limit`. The kernel then reclaims
     /// the memory above it, and kills no process.
-    ///
-    /// # Errors
-    /// When the kernel refuses the write, or the container has stopped.
     pub fn set_soft_limit(&self, limit: Mib) -> io::Result<()> {
         self.write("memory.high", &soft_limit(limit).to_string())
     }
 
     /// Whether the container has a soft limit. Proxmox VE 8 and 9 set one at each start and with each change of
     /// `memory` (pve-container: LXC.pm: update_lxc_config).
-    ///
-    /// # Errors
-    /// When the file cannot be read.
     pub fn has_soft_limit(&self) -> Result<bool, ReadError> {
         Ok(read_text(&self.path.join("memory.high"))?.trim() != "max")
     }
 
     /// Removes the soft limit.
-    ///
-    /// # Errors
-    /// When the kernel refuses the write, or the container has stopped.
     pub fn lift_soft_limit(&self) -> io::Result<()> {
         self.write("memory.high", "max")
     }
 
     /// Sets the hard limit. The kernel kills processes if it cannot reclaim the memory above it.
-    ///
-    /// # Errors
-    /// When the kernel refuses the write, or the container has stopped.
     pub fn set_hard_limit(&self, limit: Mib) -> io::Result<()> {
         self.write("memory.max", &limit.bytes().to_string())
     }
 
     /// Sets the limits for a `memory` of `size`, and lowers no hard limit. The hard limit becomes `hard` if there is a soft limit,
     /// and `size` otherwise.
-    ///
-    /// # Errors
-    /// When the kernel refuses the write, or the container has stopped.
     pub fn set_limits(&self, size: Mib, hard: Mib) -> io::Result<()> {
         let has_soft_limit = self.has_soft_limit().map_err(io::Error::other)?;
         let hard = if has_soft_limit { hard } else { size };

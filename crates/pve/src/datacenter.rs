@@ -37,9 +37,6 @@ enum UserTags {
 
 impl Datacenter {
     /// Reads all files. If a file does not exist, the defaults of Proxmox VE apply. Blocks while /etc/pve blocks.
-    ///
-    /// # Errors
-    /// When a file exists but cannot be read, or /etc/pve is not mounted.
     pub fn read(layout: &Layout) -> Result<Self, PmxcfsError> {
         let text = |path: &Path| pmxcfs::read_settled(layout, path).map(Option::unwrap_or_default);
         let options = text(&layout.datacenter_config())?;
@@ -54,9 +51,6 @@ impl Datacenter {
     }
 
     /// As [`Self::read`], but the files that the rules of `select` do not need may be unreadable.
-    ///
-    /// # Errors
-    /// As for [`Self::read`].
     pub fn read_for(layout: &Layout, select: &Select) -> Result<Self, PmxcfsError> {
         // The registered tags also decide whether `no-autoscale` counts.
         let all = Self::read(layout);
@@ -82,9 +76,6 @@ impl Datacenter {
     }
 
     /// Reads again which guests are released.
-    ///
-    /// # Errors
-    /// A directory exists but cannot be read.
     pub fn refresh_guests(&mut self, layout: &Layout) -> Result<(), PmxcfsError> {
         self.released = guests_in(layout.released_dir())?;
         Ok(())

@@ -108,9 +108,6 @@ impl Cause {
 }
 
 /// Returns `done` if the command succeeded. Warnings on stderr with exit code 0 are not errors.
-///
-/// # Errors
-/// When the command did not exit with code 0.
 pub fn check(done: CommandOutput) -> Result<CommandOutput, CommandError> {
     let cause = match &done.ended {
         Termination::Exited(0) => return Ok(done),

@@ -135,9 +135,6 @@ impl GuestAgents {
     }
 
     /// The memory that the guest needs, without page cache, according to its /proc/meminfo.
-    ///
-    /// # Errors
-    /// The agent cannot be asked, or its answer does not fit the size of the VM.
     pub async fn memory_need(&self, vm: VmId) -> Result<Mib, GuestAgentError> {
         self.unless_silent(vm, async {
             let mut visit = self.begin_visit(vm).await?;
@@ -147,9 +144,6 @@ impl GuestAgents {
     }
 
     /// Brings the `plugged` vCPUs or memory blocks online. Returns how many the guest was asked for.
-    ///
-    /// # Errors
-    /// The agent cannot be asked, or its answer does not fit the size of the VM.
     pub async fn bring_online(&self, vm: VmId, plugged: Plugged) -> Result<usize, GuestAgentError> {
         self.unless_silent(vm, async {
             let mut visit = self.begin_visit(vm).await?;
@@ -159,9 +153,6 @@ impl GuestAgents {
     }
 
     /// Lets the guest bring plugged memory online by itself for the rest of its boot, and brings the present blocks online.
-    ///
-    /// # Errors
-    /// As [`Self::bring_online`].
     pub async fn keep_memory_online(&self, vm: VmId) -> Result<(), GuestAgentError> {
         // A visit before the guest agent runs would time out, and delay the next one.
         if qmp::is_guest_agent_port_closed(&self.layout.qmp_socket(vm)).await == Ok(true) {

@@ -214,9 +214,6 @@ impl Ladder {
 
 /// The address bits of the node's CPUs, from /proc/cpuinfo. Only the entry of the first CPU is read, as Proxmox VE does
 /// (qemu-server: Helpers.pm: get_host_phys_address_bits): on a node with 768 CPUs, the file has more than a mebibyte.
-///
-/// # Errors
-/// When the address bits cannot be read.
 pub fn host_address_bits(layout: &Layout) -> Result<u32, ReadError> {
     let path = layout.proc().join("cpuinfo");
     let mut bits = None;

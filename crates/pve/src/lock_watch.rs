@@ -27,9 +27,6 @@ impl AsRawFd for Events {
 
 impl LockWatch {
     /// The caller must be in a Tokio runtime.
-    ///
-    /// # Errors
-    /// The directory of the locks is missing, or the kernel has no watch left.
     pub fn new(layout: &Layout) -> io::Result<Self> {
         let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
         // Proxmox VE opens the file for appending, and releases the lock by closing it (pve-common: Tools.pm: lock_file_full).
@@ -43,9 +40,6 @@ impl LockWatch {
     }
 
     /// Waits for VMs whose lock was released. Cancelling the call loses none.
-    ///
-    /// # Errors
-    /// The events cannot be read.
     pub async fn released(&self) -> io::Result<BTreeSet<VmId>> {
         let read = |events: &Events| Ok(events.0.read_events()?);
         let events = self.0.async_io(Interest::READABLE, read).await?;
@@ -54,9 +48,6 @@ impl LockWatch {
     }
 
     /// The VMs whose lock was taken at any time since the boot.
-    ///
-    /// # Errors
-    /// The directory of the locks cannot be read.
     pub fn used_before(layout: &Layout) -> io::Result<BTreeSet<VmId>> {
         let files = std::fs::read_dir(layout.vm_locks())?.flatten();
         Ok(files.filter_map(|file| vm_of(&file.file_name())).collect())

@@ -29,9 +29,6 @@ pub enum NodeNameError {
 
 /// Reads the name of this node from the target of the link `etc/pve/local`, which is `nodes/NAME` (pmxcfs.c:
 /// create_symlinks).
-///
-/// # Errors
-/// When the link cannot be read, or its target is not a node's directory.
 pub fn node_name(layout: &Layout) -> Result<NodeName, NodeNameError> {
     let path = layout.pve_local();
     let target = match path.read_link() {

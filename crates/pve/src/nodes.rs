@@ -28,9 +28,6 @@ pub struct NodeStatus {
 
 /// The other online nodes with their status; `None` if a node reported no status, or its status cannot be parsed. Empty
 /// on a standalone node.
-///
-/// # Errors
-/// When one of the two files cannot be read, or `.members` cannot be parsed.
 pub fn other_online_nodes(
     layout: &Layout,
 ) -> Result<BTreeMap<NodeName, Option<NodeStatus>>, ReadError> {
@@ -63,9 +60,6 @@ fn other_nodes(
 
 /// The status of every other node of the cluster, online or not; `None` if a node reported no status.
 /// Empty on a standalone node.
-///
-/// # Errors
-/// As [`other_online_nodes`].
 pub fn all_other_nodes(
     layout: &Layout,
 ) -> Result<BTreeMap<NodeName, Option<NodeStatus>>, ReadError> {

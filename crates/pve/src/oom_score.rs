@@ -21,9 +21,6 @@ pub const OF_QEMU: &str = "990";
 const OF_CONTAINER: (&str, &str) = ("823", "14");
 
 /// Raises the score of the guest `vm`, or puts it back. A guest that does not run is no error. Blocks.
-///
-/// # Errors
-/// The processes cannot be found, or a score cannot be written.
 pub fn set(layout: &Layout, kind: GuestKind, vm: VmId, is_raised: bool) -> io::Result<()> {
     set_once(layout, kind, vm, is_raised)?;
     // A process that has started during the first pass can have inherited the raised score.

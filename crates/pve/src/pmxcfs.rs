@@ -79,9 +79,6 @@ fn likely_write_failure(error: &io::Error) -> &'static str {
 
 /// Checks that /etc/pve is mounted. On the running system it must be a FUSE mount: a write to the empty mount point
 /// would go to the root disk and prevent the start of pmxcfs. Under another root, a readable `.version` is enough.
-///
-/// # Errors
-/// [`PmxcfsError::NotMounted`].
 pub fn check_mounted(layout: &Layout) -> Result<(), PmxcfsError> {
     let path = layout.pve();
     let why = if layout.is_system() {
@@ -122,9 +119,6 @@ pub fn quorate(layout: &Layout) -> Result<bool, PmxcfsError> {
 /// A file that is being replaced can be missing for an instant. So the function returns `None` only if the file is
 /// missing for about 20 ms while the file system is mounted. The function blocks for that time, so async workers must
 /// not call it.
-///
-/// # Errors
-/// When the file cannot be read, or /etc/pve is not mounted.
 pub fn read_vm_config(
     layout: &Layout,
     node: &NodeName,
@@ -139,9 +133,6 @@ pub fn read_vm_config(
 
 /// Reads a file that other processes may replace; `None` if it stays missing. The function blocks for up to 20 ms, so
 /// async workers must not call it.
-///
-/// # Errors
-/// When the file cannot be read, or /etc/pve is not mounted.
 pub fn read_settled(layout: &Layout, path: &Path) -> Result<Option<String>, PmxcfsError> {
     read_if_exists(layout, || read_text(path))
 }
@@ -160,9 +151,6 @@ fn read_if_exists(
 
 /// Reads a file that only the agents write; `None` if it does not exist. The function blocks, so async workers must not
 /// call it.
-///
-/// # Errors
-/// When the file exists but cannot be read.
 pub fn read(path: &Path) -> Result<Option<String>, PmxcfsError> {
     Ok(unless_missing(read_text(path))?)
 }
@@ -181,9 +169,6 @@ pub struct Counters {
 }
 
 /// Reads the counters.
-///
-/// # Errors
-/// When `.version` cannot be read or has no start time.
 pub fn counters(layout: &Layout) -> Result<Counters, PmxcfsError> {
     let path = layout.version();
     let text = read_text(&path)?;

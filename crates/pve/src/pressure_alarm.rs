@@ -26,9 +26,6 @@ pub struct PressureAlarm(AbortHandle);
 
 impl PressureAlarm {
     /// Notifies `rings` whenever processes of the container wait for memory. The caller must be in a Tokio runtime.
-    ///
-    /// # Errors
-    /// When the kernel has no such alarm: it runs without pressure information, or this is a simulated node.
     pub fn set(group: &ContainerCgroup, rings: Arc<Notify>) -> io::Result<Self> {
         let path = group.path().join("memory.pressure");
         if statfs(&path)?.filesystem_type() != CGROUP2_SUPER_MAGIC {

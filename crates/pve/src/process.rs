@@ -64,9 +64,6 @@ impl VcpuThread {
 }
 
 /// The time since the boot of the node.
-///
-/// # Errors
-/// `uptime` under `proc` cannot be read.
 pub fn node_uptime(proc: &Path) -> Result<Duration, ReadError> {
     let path = proc.join("uptime");
     let uptime = Uptime::from_read(read_counters(&path)?.as_bytes())
@@ -126,9 +123,6 @@ impl QemuProcess {
     }
 
     /// Reads the options with which the process was started.
-    ///
-    /// # Errors
-    /// When the command line cannot be read.
     pub fn launch(&self) -> Result<Launch, ReadError> {
         let path = self.proc.join(self.pid.to_string()).join("cmdline");
         Ok(Launch::parse(&read_bytes(&path)?))
@@ -136,9 +130,6 @@ impl QemuProcess {
 
     /// Reads the size of the process's address space, which contains all memory of the guest, including DIMMs plugged
     /// later.
-    ///
-    /// # Errors
-    /// When the size cannot be read.
     pub fn address_space(&self) -> Result<Mib, ReadError> {
         let path = self.proc.join(self.pid.to_string()).join("stat");
         Ok(Stat::read(&path)?.address_space)
@@ -159,9 +150,6 @@ impl QemuProcess {
     }
 
     /// The uptime of the process. A live migration resets it.
-    ///
-    /// # Errors
-    /// When the node's uptime cannot be read.
     pub fn uptime(&self) -> Result<Duration, ReadError> {
         Ok(node_uptime(&self.proc)?.saturating_sub(ticks(self.started)))
     }

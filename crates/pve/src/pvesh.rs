@@ -82,9 +82,6 @@ impl Pvesh {
     }
 
     /// Reads the version of Proxmox VE: `pvesh get /version`.
-    ///
-    /// # Errors
-    /// When the command fails, or its output is not a version.
     pub async fn version(&self) -> Result<String, CommandError> {
         #[derive(Deserialize)]
         struct Version {

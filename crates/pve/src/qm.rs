@@ -90,9 +90,6 @@ impl Qm {
     }
 
     /// As [`Qm::set`]. The end of `stop` kills the command, which then fails with [`Cause::TimedOut`].
-    ///
-    /// # Errors
-    /// As [`Qm::set`].
     pub async fn set_until(
         &self,
         vm: VmId,
@@ -123,9 +120,6 @@ impl Qm {
 
     /// The first error that Proxmox VE reports about a line of the guest's configuration. Proxmox VE deletes such a
     /// line when it writes the file again. A change waits for this check, so both have the same time limit.
-    ///
-    /// # Errors
-    /// When the command failed.
     pub async fn first_config_error(&self, vm: VmId) -> Result<Option<String>, CommandError> {
         let args = ["config".to_owned(), vm.to_string()];
         let done = check(command::run(&self.program, &args, self.limits.change).await)?;
@@ -162,9 +156,6 @@ impl Qm {
     }
 
     /// Reverts the pending value of an option.
-    ///
-    /// # Errors
-    /// As [`Qm::set`].
     pub async fn revert(&self, vm: VmId, option: &str) -> Result<QmOutput, CommandError> {
         self.set(vm, &[("revert", option.to_owned())]).await
     }

@@ -93,25 +93,16 @@ pub enum QmpError {
 }
 
 /// Sends [`Questions::SIZES`] to the QEMU at `socket`, as [`query_monitor_for`] does.
-///
-/// # Errors
-/// As [`query_monitor_for`].
 pub async fn query_monitor(socket: &Path, limit: Duration) -> Result<Answers, QmpError> {
     query_monitor_for(Questions::SIZES, socket, limit).await
 }
 
 /// The answers of the QEMU at `socket` about its memory. A slow QEMU gets up to three visits, see [`borrow_after`].
-///
-/// # Errors
-/// As [`query_monitor_for`].
 pub async fn query_guest_memory(socket: &Path) -> Result<Answers, QmpError> {
     query_guest_memory_with(Questions::default(), socket).await
 }
 
 /// The same as [`query_guest_memory`], with further `questions`.
-///
-/// # Errors
-/// As [`query_monitor_for`].
 pub async fn query_guest_memory_with(
     questions: Questions,
     socket: &Path,
@@ -127,9 +118,6 @@ pub async fn query_guest_memory_with(
 /// up to six connections, one after the other.
 ///
 /// The answers are independent: if one query fails or exceeds the limit, the other answers stay valid.
-///
-/// # Errors
-/// When no query could be sent.
 pub async fn query_monitor_for(
     questions: Questions,
     socket: &Path,

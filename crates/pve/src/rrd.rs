@@ -81,9 +81,6 @@ impl RrdPoint {
 
 impl Pvesh {
     /// The record of `vm`, oldest first, as means over a minute or longer.
-    ///
-    /// # Errors
-    /// When the command fails, or its output is not a record.
     pub async fn rrddata(
         &self,
         node: &NodeName,

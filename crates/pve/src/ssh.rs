@@ -102,9 +102,6 @@ impl NoAnswer {
 
 impl RemoteOutput {
     /// The output of a command with `--output-format json`, whatever its exit code is.
-    ///
-    /// # Errors
-    /// The command has failed without such an output, or the output has another form. The error is the reason in words.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, String> {
         serde_json::from_str(last_line(&self.stdout)).map_err(|e| {
             let why = match self.code {
@@ -184,9 +181,6 @@ pub async fn wait_for<T>(
 }
 
 /// Runs `request` on `node`.
-///
-/// # Errors
-/// The node is offline, cannot be reached, lacks the command, or has not answered `within` the time limit.
 pub async fn run_on(
     layout: &Layout,
     node: &NodeName,
@@ -212,9 +206,6 @@ pub async fn run_on(
 }
 
 /// Runs `request` on this node as [`run_on`] does on another one, but without SSH.
-///
-/// # Errors
-/// The command has not ended `within` the time limit.
 pub async fn run_here(
     layout: &Layout,
     request: &Request,

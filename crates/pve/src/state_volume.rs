@@ -107,9 +107,6 @@ impl StateVolume {
     }
 
     /// Gives the volume at least `size`. QEMU must not have opened it yet.
-    ///
-    /// # Errors
-    /// [`EnlargeError`].
     pub async fn enlarge(&self, layout: &Layout, size: Mib) -> Result<(), EnlargeError> {
         let args = ["-e", ENLARGE, "--", &self.id, &size.bytes().to_string()].map(str::to_owned);
         let done = check(command::run(&layout.perl(), &args, ENLARGES_WITHIN).await)?;

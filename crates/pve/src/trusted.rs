@@ -11,9 +11,6 @@ use nix::errno::Errno;
 const OTHERS_WRITE: u32 = 0o022;
 
 /// The real path of the program, if only root and the agent's own user can replace it or a directory above it.
-///
-/// # Errors
-/// The reason why the program is not trusted, as a sentence.
 pub(super) fn trusted(program: &Path) -> Result<PathBuf, String> {
     let real = protected_path(program)?;
     check_links(program)?;
@@ -66,9 +63,6 @@ fn protected_path(path: &Path) -> Result<PathBuf, String> {
 
 /// The real path of the program, if neither the program nor a file among its arguments can be replaced by other users:
 /// a script is an argument of its interpreter.
-///
-/// # Errors
-/// The reason why the program or the file is not trusted, as a sentence.
 pub fn trusted_command(program: &Path, args: &[String]) -> Result<PathBuf, String> {
     // The program is started in the directory /.
     let files = args.iter().map(|arg| Path::new("/").join(arg));

@@ -165,9 +165,6 @@ fn address_bits(config: &VmConfig, of_node: u32) -> u32 {
 impl Device {
     /// The device that lets a VM with `config` grow by `growth`, or as far as `node_bits` address bits allow. `memory` can then at least
     /// double. It has the smallest `maxmem` that suffices, so that the VM also starts on a node that is not known yet.
-    ///
-    /// # Errors
-    /// The address bits leave no room.
     pub fn for_growth(config: &VmConfig, growth: Mib, node_bits: u32) -> Result<Self, Conflict> {
         let block = if config.memory < VirtioMem::LARGE_GUEST {
             BLOCK

@@ -100,9 +100,6 @@ where
 
 impl VmList {
     /// Reads `etc/pve/.vmlist`.
-    ///
-    /// # Errors
-    /// When the file cannot be read or parsed.
     pub fn read(layout: &Layout) -> Result<Self, ReadError> {
         read_json(&layout.vmlist())
     }
@@ -189,9 +186,6 @@ pub struct Member {
 
 impl Members {
     /// Reads `etc/pve/.members`.
-    ///
-    /// # Errors
-    /// When the file cannot be read or parsed.
     pub fn read(layout: &Layout) -> Result<Self, ReadError> {
         read_json(&layout.members())
     }

@@ -48,9 +48,6 @@ impl EventLog {
 
     /// Adds an event. If the write fails, for example because the disk is full, the agent continues without the history
     /// and logs a warning.
-    ///
-    /// # Errors
-    /// When the event could not be written.
     pub fn add(&mut self, event: &Event) -> io::Result<()> {
         let added = self.append(event);
         self.whole = added.is_ok();
@@ -143,9 +140,6 @@ pub struct Resumed {
 }
 
 /// Reads the events for a daemon that has just started.
-///
-/// # Errors
-/// As [`read`].
 pub fn resume(directory: &Path) -> io::Result<Resumed> {
     let (events, skipped) = read(directory)?;
     if skipped.unknown > 0 {
@@ -211,9 +205,6 @@ impl<'a> VmWithChanges<'a> {
 }
 
 /// The last events of `vm` whose kind `take` accepts, oldest first.
-///
-/// # Errors
-/// As [`read`].
 pub fn vm_events(
     directory: &Path,
     vm: VmId,

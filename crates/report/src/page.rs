@@ -10,9 +10,6 @@ use vm_autoscale_model::report::{DaysOfData, GuestNeed, NeedReport, ResourceNeed
 const HEIGHT: f64 = 100.0;
 
 /// The page.
-///
-/// # Errors
-/// The template cannot be rendered.
 pub fn page(report: &NeedReport) -> Result<String, Error> {
     let totals = &report.totals;
     let failover = report.failover.as_ref().map(|failover| {

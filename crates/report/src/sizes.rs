@@ -36,9 +36,6 @@ pub fn tagged_sizes(layout: &Layout, guests: &[VmId]) -> BTreeMap<VmId, GuestSiz
 }
 
 /// The datacenter, with all that decides whether `guests` are excluded. Blocks.
-///
-/// # Errors
-/// As for [`Datacenter::read`].
 pub fn read_datacenter(layout: &Layout, guests: &[VmId]) -> Result<Datacenter, PmxcfsError> {
     Ok(Datacenter::read(layout)?.with_sizes(tagged_sizes(layout, guests)))
 }

@@ -32,9 +32,6 @@ pub(super) type Current = watch::Receiver<SslAcceptor>;
 
 /// Requests the certificate, and then keeps it up to date: within a minute after the node's certificate was replaced,
 /// or at once after SIGHUP. If the new certificate is missing or unusable, the previous one stays in use.
-///
-/// # Errors
-/// The agent has no usable certificate, or does not answer within a minute.
 pub(super) async fn watch_certificate(socket: PathBuf) -> Result<Current, WebError> {
     let pem = ask_at_start(&socket).await?;
     let first = acceptor(&pem).map_err(|e| WebError::NoCertificate(unusable(&pem, &e)))?;

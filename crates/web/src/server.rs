@@ -93,9 +93,6 @@ struct ServerContext {
 }
 
 /// Serves until the process ends. Calls `ready` with the address when clients can connect.
-///
-/// # Errors
-/// [`WebError`].
 pub async fn serve(
     options: Options,
     ready: impl FnOnce(SocketAddr),

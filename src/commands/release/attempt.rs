@@ -17,9 +17,6 @@ pub(crate) struct ReleaseResult {
 }
 
 /// The reason why there is nothing to release, if the guest is not managed and no agent ever changed it.
-///
-/// # Errors
-/// The settings cannot be read now.
 pub(crate) async fn nothing_to_release(
     context: &Context,
     vm: VmId,
@@ -49,9 +46,6 @@ pub(crate) async fn nothing_to_release(
 }
 
 /// The reason why there is nothing left to release, if the VM is no longer on this node.
-///
-/// # Errors
-/// The settings cannot be read now.
 pub(crate) async fn absence_reason(
     context: &Context,
     kind: GuestKind,

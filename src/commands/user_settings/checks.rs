@@ -50,9 +50,6 @@ fn managed(kind: GuestKind, vm: VmId, state: Option<&State>) -> Result<&VmState,
 }
 
 /// Checks a hint for `vm`. Removes the `sizes` that the guest cannot get, and returns the reasons.
-///
-/// # Errors
-/// The hint is malformed, or the guest can get none of its sizes.
 pub(super) fn check_hint(
     kind: GuestKind,
     vm: VmId,

@@ -18,9 +18,6 @@ use vm_autoscale_pve::{QemuProcess, VmConfig};
 
 impl Executor {
     /// Makes `step`, which was planned for `guest`.
-    ///
-    /// # Errors
-    /// The step failed, with a sentence for the admin.
     pub async fn run_step(
         &self,
         guest: &Arc<OwnedConfig>,

@@ -21,9 +21,6 @@ pub(crate) struct MemoryTurns(Arc<Mutex<HashMap<VmId, Arc<tokio::sync::Mutex<()>
 
 impl MemoryTurns {
     /// Waits until no other task sets the memory of `vm`. The turn ends when the guard is dropped.
-    ///
-    /// # Errors
-    /// The other task did not end in time.
     pub(crate) async fn wait(&self, vm: VmId) -> Result<OwnedMutexGuard<()>, OutcomeCause> {
         let turn = timeout(TURN_TIMEOUT, self.mutex(vm).lock_owned()).await;
         turn.map_err(|_| OutcomeCause::EarlierCommandRuns)

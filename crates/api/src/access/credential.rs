@@ -32,9 +32,6 @@ impl Credential {
     /// Returns the credential in `headers`, if there is one. As for Proxmox VE, the first ticket in a cookie counts, then
     /// one in `Authorization`, then a token (pve-http-server, AnyEvent.pm: `authenticate_and_handle_request`). Other
     /// cookies and schemes belong to other sites or to a proxy.
-    ///
-    /// # Errors
-    /// The credential is malformed.
     pub fn read(headers: &HeaderMap) -> Result<Option<Self>, AccessError> {
         let lines = |name| headers.get_all(name).into_iter().map(HeaderValue::as_bytes);
         let cookie = |name| {

@@ -8,9 +8,6 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// Sends `request` over `stream`. Returns the status and the body. The caller sets the time limit.
-///
-/// # Errors
-/// The connection broke, the response is not HTTP, or its body has more than `body_max` bytes.
 pub async fn http_exchange(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     request: Request<Full<Bytes>>,

@@ -192,9 +192,6 @@ impl Access {
 
     /// Checks that the owner of `credential`, at the address `from`, has the permission `right`. `skip_cache`: do not use a
     /// remembered grant.
-    ///
-    /// # Errors
-    /// [`AccessError`].
     pub async fn require_right(
         &self,
         credential: &Credential,
@@ -226,9 +223,6 @@ impl Access {
     }
 
     /// Returns a new ticket for the owner of a valid one. Proxmox VE accepts the old ticket in place of a password.
-    ///
-    /// # Errors
-    /// [`AccessError::Malformed`] for an API token, which needs no renewal; otherwise the errors of [`Self::require_right`].
     pub async fn renew(&self, credential: &Credential, from: &str) -> Result<String, AccessError> {
         #[derive(Deserialize)]
         struct Login {
@@ -261,9 +255,6 @@ impl Access {
     }
 
     /// The VMs that the owner of `credential` has permission to see.
-    ///
-    /// # Errors
-    /// [`AccessError`], except [`AccessError::Missing`] and [`AccessError::Unseen`].
     pub async fn visible(
         &self,
         credential: &Credential,

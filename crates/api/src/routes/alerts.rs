@@ -186,9 +186,6 @@ async fn authorize_alert(call: &Call, alert: &Alert) -> Result<(Command, Actor),
 }
 
 /// Passes `alerts` on to the agent of `node`, and returns the result for each.
-///
-/// # Errors
-/// The agent does not answer, or did not read the alerts.
 async fn pass_alerts(
     call: &Call,
     node: NodeName,
@@ -231,9 +228,6 @@ fn answer_to_sender(all: &[AlertResult], first: Option<ApiProblem>) -> ApiResult
 }
 
 /// Reads the alerts of a request.
-///
-/// # Errors
-/// The body is not a webhook of Alertmanager, or has no alerts or too many.
 fn read(body: &[u8]) -> Result<Vec<Value>, ApiProblem> {
     let refused = |why| ApiProblem::new(ProblemCode::BadRequest, why);
     let webhook: Webhook = serde_json::from_slice(body).map_err(|e| {
@@ -288,9 +282,6 @@ impl Alert {
     }
 
     /// Converts the alert to a command.
-    ///
-    /// # Errors
-    /// The alert names no VM, or it fires and its annotations are not a valid hint.
     fn command(&self) -> Result<Command, ApiProblem> {
         let vmid = self.vm()?;
         // The name of the hint is the fingerprint. The annotations of a resolved alert can be missing, or be filled in

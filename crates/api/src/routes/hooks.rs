@@ -110,9 +110,6 @@ async fn follow_hook(call: Call) -> ApiResult {
 
 impl Signature {
     /// Reads the signature of a request that arrives `now`.
-    ///
-    /// # Errors
-    /// The signature is missing or malformed, or the timestamp is more than [`SKEW`] from `now`.
     fn read(headers: &HeaderMap, now: Moment) -> Result<Self, ApiProblem> {
         let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
         let (signature, stamp) = match (text("x-signature-256"), text("x-hub-signature-256")) {

@@ -29,9 +29,6 @@ const GUEST_HEADS: [&str; 8] = [
 ];
 
 /// The page. `origin` is the sentence about the node and the time of the backtest.
-///
-/// # Errors
-/// The template cannot be rendered.
 pub fn page(report: &BacktestReport, origin: &str) -> Result<String, Error> {
     let guests = overview::sorted(&report.vms);
     let values = context! {

@@ -9,9 +9,6 @@ use vm_autoscale_config::DEFAULT_PROFILE;
 use vm_autoscale_model::{Settings, VmEntry, VmId, VmSettings, sanitize};
 
 /// Reads the traces in `files`. `profile` replaces the profile of each VM.
-///
-/// # Errors
-/// A sentence: a file is not a trace, a file is repeated, or the profile does not exist.
 pub fn from_files(
     files: &[PathBuf],
     options: &Options,

@@ -47,9 +47,6 @@ struct Recorded {
 
 /// Reads the histories of the VMs `ids`. VMs that do not exist, cannot be managed, or have no readable record are left
 /// out. `done` gets the number of finished VMs.
-///
-/// # Errors
-/// A sentence: a VM is repeated, or all VMs are left out.
 pub async fn from_records(
     ids: &[VmId],
     timeframe: Timeframe,

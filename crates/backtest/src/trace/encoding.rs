@@ -10,9 +10,6 @@ use super::{LARGEST_FILE_MIB, TraceError};
 const HEAD: usize = 4096;
 
 /// The bytes of the file `path`, which can be a pipe.
-///
-/// # Errors
-/// The file cannot be read, is too large, or is not text.
 pub fn contents(path: &Path) -> Result<Vec<u8>, TraceError> {
     let fault = |e: std::io::Error| TraceError::Io(e.to_string());
     let most = LARGEST_FILE_MIB << 20;

@@ -39,9 +39,6 @@ pub struct Rewrite {
 
 impl Rewrite {
     /// The change that the file of the guest needs at `occasion`, if any. `is_wanted` is the setting `record_in_notes`.
-    ///
-    /// # Errors
-    /// The files cannot be read, or the file must change and the guest has a lock.
     pub fn plan(
         files: &impl SharedFiles,
         (node, kind, vm): (&NodeName, GuestKind, VmId),
@@ -85,9 +82,6 @@ impl Rewrite {
     ///
     /// The edits of other options that the intent has added to the baseline are returned too. The result is `None` if the file has
     /// as much, if the container has no baseline, or if an admin's `memory` is pending or has not been reported yet.
-    ///
-    /// # Errors
-    /// The files cannot be read, the intent cannot be stored, or the container has a lock.
     pub fn raise_memory(
         files: &impl SharedFiles,
         (node, vm): (&NodeName, VmId),
@@ -185,9 +179,6 @@ fn has_recorded_values(text: &str) -> bool {
 }
 
 /// Whether `vm` has a size of the agent whose original value is only in the shared data: the notes lack it, or do not prove it.
-///
-/// # Errors
-/// The configuration or the shared data cannot be read.
 pub fn is_only_record(
     files: &impl SharedFiles,
     node: &NodeName,

@@ -18,10 +18,6 @@ pub(crate) struct LargestFit<'a> {
 ///
 /// Nodes that can also hold the VM's other resource come first. The capacity is not reserved: two VMs can count on the same
 /// capacity.
-///
-/// # Errors
-///
-/// The resources of the other nodes are unknown.
 pub(crate) fn failover_limit<'a>(
     vm: &VmView,
     resource: Resource,

@@ -45,9 +45,6 @@ impl From<PastGuest> for RunningVm {
 }
 
 /// Adds to the ledger at `path` that `guests` ran during `time`. The function waits for the disk.
-///
-/// # Errors
-/// The database cannot be written.
 pub fn write_past_ledger(
     path: &Path,
     zone: &Zone,

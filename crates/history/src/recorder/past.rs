@@ -11,9 +11,6 @@ use vm_autoscale_model::{Mib, Moment};
 /// Adds the samples of consecutive `spans`, from the minute of `begin` on, to the database at `path`, whose largest size
 /// is `most`. Each span has its length in minutes. Only where minutes are no longer kept, it may be a whole quarter of an
 /// hour. Unlike the [`Recorder`](super::Recorder), the function waits for the disk and drops nothing.
-///
-/// # Errors
-/// The database cannot be written.
 pub fn write_past(
     path: &Path,
     most: Mib,

@@ -44,9 +44,6 @@ pub struct GuestStatus {
 
 impl Broadcasts {
     /// Reads `.rrd`. A line that cannot be parsed is left out.
-    ///
-    /// # Errors
-    /// The file cannot be read.
     pub fn read(layout: &Layout) -> Result<Self, ReadError> {
         let mut all = Self::default();
         read_lines(&layout.rrd(), |line| {

@@ -40,9 +40,6 @@ pub struct HaSetup {
 
 impl HaSetup {
     /// Reads all files of a cluster of `nodes`. Blocks while /etc/pve blocks.
-    ///
-    /// # Errors
-    /// A file exists but cannot be read.
     pub fn read(layout: &Layout, nodes: &BTreeSet<NodeName>) -> Result<Self, ReadError> {
         let read = |name| super::read_optional(layout, name);
         let mut setup = Self::parse(

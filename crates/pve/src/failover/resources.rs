@@ -88,9 +88,6 @@ impl Storage {
 
 impl Resources {
     /// Reads the files of a cluster of `nodes`. Blocks while /etc/pve blocks.
-    ///
-    /// # Errors
-    /// A file exists but cannot be read.
     pub fn read(layout: &Layout, nodes: &Nodes) -> Result<Self, ReadError> {
         let read = |name| super::read_optional(layout, name);
         let mut all = Self {

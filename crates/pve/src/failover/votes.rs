@@ -20,9 +20,6 @@ pub struct Votes {
 
 impl Votes {
     /// Reads the votes of `members`. A node that the file does not name has one.
-    ///
-    /// # Errors
-    /// The file exists but cannot be read.
     pub fn read(layout: &Layout, members: &Members) -> Result<Self, ReadError> {
         let text = super::read_optional(layout, "corosync.conf")?;
         let members = members

@@ -109,9 +109,6 @@ pub enum CutOff {
 
 impl Answers {
     /// The memory that the guest has now; `None` without a balloon device. A snapshot has it as `MemoryView::allocated`.
-    ///
-    /// # Errors
-    /// QEMU has not answered the query.
     pub fn allocated(&self) -> QueryResult<Option<Mib>> {
         let balloon = self.balloon.as_ref().map_err(String::clone)?;
         let Some(balloon) = balloon else {

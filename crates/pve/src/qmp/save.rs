@@ -84,9 +84,6 @@ pub struct HeldMonitor<'a> {
 
 impl<'a> HeldMonitor<'a> {
     /// Waits for the turn of `place`, or of a new place.
-    ///
-    /// # Errors
-    /// QEMU does not answer.
     pub async fn open(socket: &'a Path, place: Option<Place>) -> Result<Self, QmpError> {
         let deadline = Instant::now() + ANSWERS_WITHIN;
         let mut opened = match place.and_then(|mut place| place.0.take()) {
@@ -101,9 +98,6 @@ impl<'a> HeldMonitor<'a> {
     }
 
     /// The most growth that the VM can have while the returned limit lasts, with its rest. `None` without our device.
-    ///
-    /// # Errors
-    /// QEMU gave no valid answer in time.
     pub async fn stop_growth(&mut self) -> QueryResult<Option<(Mib, PlugLimit)>> {
         let memory = with_devices(&mut self.connection, Mib::ZERO).await?;
         Ok(memory.virtio_mem.map(|device| {
@@ -114,18 +108,12 @@ impl<'a> HeldMonitor<'a> {
     }
 
     /// The progress of the save.
-    ///
-    /// # Errors
-    /// As [`Self::stop_growth`].
     pub async fn save_status(&mut self) -> QueryResult<SaveStatus> {
         parse_answer(self.connection.query("query-savevm", None).await)
     }
 
     /// Makes QEMU refuse the save that has not begun yet, by beginning one without a volume. The task of Proxmox VE ends that one when it
     /// cleans up (QemuConfig.pm: __snapshot_create_vol_snapshots_hook; RunState.pm: vm_suspend).
-    ///
-    /// # Errors
-    /// As [`Self::stop_growth`].
     pub async fn refuse_save(&mut self) -> QueryResult<()> {
         self.command("savevm-start").await?;
         // The command has stopped the VM, unless it was paused. The task would resume it too, but it may have been killed.
@@ -139,9 +127,6 @@ impl<'a> HeldMonitor<'a> {
 
     /// Cancels an active save, and waits until QEMU has closed the volume. Before that, the task's own `savevm-end` could crash QEMU
     /// (pve-qemu: debian/changelog, 11.1.3-3). The task waits ten minutes for the monitor at this point (QMPClient.pm: cmd).
-    ///
-    /// # Errors
-    /// As [`Self::stop_growth`].
     pub async fn cancel_save(&mut self) -> QueryResult<()> {
         self.command("savevm-end").await?;
         while self.save_status().await? == SaveStatus::Ending {

@@ -19,33 +19,21 @@ use super::session::Refusal;
 use super::{PlugLimit, SaveStatus, until_whole};
 
 /// The vCPUs of the QEMU at `socket`.
-///
-/// # Errors
-/// QEMU gave no valid answer in time.
 pub async fn query_vcpus(socket: &Path) -> QueryResult<Vec<Vcpu>> {
     parse_answer(query(socket, "query-cpus-fast").await)
 }
 
 /// The balloon of the QEMU at `socket`; `None` without a balloon device.
-///
-/// # Errors
-/// As [`query_vcpus`].
 pub async fn query_balloon(socket: &Path) -> QueryResult<Option<Balloon>> {
     unless_no_device(query(socket, "query-balloon").await)
 }
 
 /// The run state of the QEMU at `socket`.
-///
-/// # Errors
-/// As [`query_vcpus`].
 pub async fn query_status(socket: &Path) -> QueryResult<Status> {
     parse_answer(query(socket, "query-status").await)
 }
 
 /// The version of the QEMU at `socket`, such as `10.0.2`.
-///
-/// # Errors
-/// As [`query_vcpus`].
 pub async fn query_version(socket: &Path) -> QueryResult<String> {
     let answer: serde_json::Value = parse_answer(query(socket, "query-version").await)?;
     let parts = ["major", "minor", "micro"].map(|part| answer["qemu"][part].to_string());
@@ -53,18 +41,12 @@ pub async fn query_version(socket: &Path) -> QueryResult<String> {
 }
 
 /// The memory of the QEMU at `socket`.
-///
-/// # Errors
-/// As [`query_vcpus`].
 pub async fn query_memory(socket: &Path) -> QueryResult<MemorySize> {
     let visit = |limit| async move { query_memory_size(&mut open(socket, limit).await?).await };
     until_whole(visit, Result::is_ok).await
 }
 
 /// The memory that the guest of the QEMU at `socket` has, as in [`super::Answers::allocated`].
-///
-/// # Errors
-/// As [`query_vcpus`].
 pub async fn query_allocated(socket: &Path) -> QueryResult<Option<Mib>> {
     let visit = |limit| async move {
         let mut connection = open(socket, limit).await?;
@@ -82,26 +64,17 @@ pub async fn query_allocated(socket: &Path) -> QueryResult<Option<Mib>> {
 }
 
 /// The progress of a snapshot or a hibernation in the QEMU at `socket`.
-///
-/// # Errors
-/// As [`query_vcpus`]. Only the QEMU of Proxmox VE has this query.
 pub async fn save_status(socket: &Path) -> QueryResult<SaveStatus> {
     parse_answer(query(socket, "query-savevm").await)
 }
 
 /// Whether the QEMU at `socket` is writing a backup (pve-qemu: pve-backup.c: qmp_query_backup).
-///
-/// # Errors
-/// As [`query_vcpus`]. Only the QEMU of Proxmox VE has this query.
 pub(crate) async fn writes_backup(socket: &Path) -> QueryResult<bool> {
     let answer: serde_json::Value = parse_answer(query(socket, "query-backup").await)?;
     Ok(answer["status"] == "active")
 }
 
 /// Whether the guest of the QEMU at `socket` has yet to open the port of its guest agent (QemuServer.pm: config_to_command).
-///
-/// # Errors
-/// As [`query_vcpus`].
 pub(crate) async fn is_guest_agent_port_closed(socket: &Path) -> QueryResult<bool> {
     let ports: Vec<serde_json::Value> = parse_answer(query(socket, "query-chardev").await)?;
     let is_closed =
@@ -152,9 +125,6 @@ pub async fn set_size(
 }
 
 /// Changes the request of virtio-mem in the QEMU at `socket` to `to`, if it is `from`.
-///
-/// # Errors
-/// As [`set_size`].
 pub async fn replace_request(socket: &Path, from: Mib, to: Mib) -> QueryResult<()> {
     let visit = |limit| async move {
         let mut connection = open(socket, limit).await?;

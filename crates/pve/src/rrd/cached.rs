@@ -46,9 +46,6 @@ pub enum RrdcachedError {
 
 /// The CPU usage of `vm` in the month before `now`, oldest first, in the finest steps that are kept. The records of a container
 /// also have its memory.
-///
-/// # Errors
-/// [`RrdcachedError`].
 pub async fn cpu_records(
     layout: &Layout,
     (kind, vm): (GuestKind, VmId),

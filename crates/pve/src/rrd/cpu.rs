@@ -55,9 +55,6 @@ pub(super) fn records(means: &[RrdPoint], maxima: &[RrdPoint]) -> Vec<CpuRecord>
 
 impl Pvesh {
     /// The CPU usage of the last month, oldest first. [`super::cpu_records`] is much faster.
-    ///
-    /// # Errors
-    /// When the command fails, or its output is not a record.
     pub async fn cpu_records(
         &self,
         node: &NodeName,

@@ -69,18 +69,12 @@ pub struct NewEvents {
 }
 
 /// The end of the history in `directory`; `None` if there is no history.
-///
-/// # Errors
-/// When the file cannot be opened.
 pub fn end(directory: &Path) -> io::Result<Option<EventCursor>> {
     Ok(open(&current_file(directory))?.map(|(place, _)| place))
 }
 
 /// Reads the events after `place`, up to a megabyte of each file. Without `place`, reading starts at the beginning of
 /// the newer file.
-///
-/// # Errors
-/// When a file exists but cannot be read.
 pub fn since(directory: &Path, place: Option<EventCursor>) -> io::Result<NewEvents> {
     let mut files = Vec::new();
     for path in [rotated_file(directory), current_file(directory)] {

@@ -47,9 +47,6 @@ impl<L> Clone for Lines<L> {
 
 impl<L: Send + 'static> Lines<L> {
     /// A queue for `sink`, with a thread that writes.
-    ///
-    /// # Errors
-    /// The thread cannot be started.
     pub(super) fn for_sink(sink: impl Sink<Line = L>) -> io::Result<Self> {
         let (queue, lines) = sync_channel(WAITING);
         let dropped = Arc::new(AtomicUsize::new(0));
