@@ -34,16 +34,13 @@ pub struct Place {
     /// The file.
     #[serde(rename = "scope")]
     pub layer: ConfigLayer,
-    /// The line.
     pub line: usize,
-    /// The column.
     pub column: usize,
 }
 
 /// A fault, or a warning about a setting that is probably not intended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, schemars::JsonSchema)]
 pub struct Fault {
-    /// The place.
     #[serde(flatten)]
     pub place: Place,
     /// The full path of the key: `profiles.default.cpu.max`. Empty for the whole file.
@@ -66,7 +63,6 @@ pub enum FaultKind {
     UnknownKey,
     /// A text is in the place of a section. The message can quote the text.
     TextForSection,
-    /// Any other fault.
     Other,
 }
 
@@ -159,7 +155,6 @@ impl Source {
         self.files.iter().find_map(in_file)
     }
 
-    /// The file that `place` is in.
     pub fn file(&self, place: Place) -> Option<&Path> {
         self.source_file(place).map(|file| file.file.as_path())
     }
@@ -214,7 +209,6 @@ pub(super) fn lines(text: &str) -> impl Iterator<Item = &str> {
 /// A configuration file that cannot be used. Prints one line for each fault.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// The file does not exist.
     #[error(
         "{}: no such file. Create the file (an empty file is valid and means all defaults), or name another file",
         .0.display()
@@ -223,20 +217,14 @@ pub enum LoadError {
     /// The path is not a regular file, or the file is too large.
     #[error("{}: {why}", .file.display())]
     Unfit {
-        /// The file.
         file: PathBuf,
-        /// The reason.
         why: String,
     },
-    /// The file cannot be read.
     #[error("{}: cannot be read: {source}", .file.display())]
     Unreadable {
-        /// The file.
         file: PathBuf,
-        /// The cause.
         source: io::Error,
     },
-    /// The file has faults.
     #[error(transparent)]
     Invalid(Invalid),
     /// The file of the cluster has faults.

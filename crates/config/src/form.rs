@@ -1,6 +1,5 @@
 //! The description of a key's value, for the manual page and the schema.
 
-/// The description of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeySpec {
     /// The expected value in words: `a size such as 4GiB or 512MiB, 16MiB to 4TiB`.
@@ -12,15 +11,11 @@ pub struct KeySpec {
 /// The kind of value that a key has.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Form {
-    /// One value.
     Value(ValueForm),
-    /// A list of values.
     List(ValueForm),
-    /// A section with keys.
     Section,
 }
 
-/// The form of a single value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ValueForm {
     /// One of these words.
@@ -31,6 +26,5 @@ pub enum ValueForm {
     Pattern(&'static str),
     /// A number, or text that matches this regular expression.
     NumberOrPattern(&'static str),
-    /// Any text.
     Text,
 }

@@ -143,7 +143,6 @@ impl<S: Default + 'static> Key<S> {
 }
 
 impl<S> Assignment<S> {
-    /// Sets the value in `settings`.
     pub(super) fn set(&self, settings: &mut S) {
         (self.set)(settings);
     }

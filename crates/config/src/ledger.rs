@@ -14,7 +14,6 @@ const PLANS: usize = 64;
 /// The largest number of price changes of a plan: one a month for 20 years.
 const CHANGES: usize = 240;
 
-/// The content of the section.
 #[derive(Debug, Clone)]
 pub(super) struct Ledger {
     currency: Option<Spanned<Currency>>,
@@ -22,7 +21,6 @@ pub(super) struct Ledger {
     prices: Vec<(String, Date, Spanned<Prices>)>,
 }
 
-/// Reads the section.
 pub(super) fn read(mut section: Section<'_>) -> Ledger {
     let currency = section.value("currency");
     let mut prices = Vec::new();
@@ -72,7 +70,6 @@ impl Ledger {
     }
 }
 
-/// The name of a currency.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Currency(String);
 

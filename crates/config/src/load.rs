@@ -34,16 +34,13 @@ pub trait NotifySection: Sized {
     /// Whether the file of the node replaces the whole value at `path`, instead of merging it key by key.
     fn is_one_value(path: &[&str]) -> bool;
 
-    /// Reads the section.
     fn read(section: Section<'_>) -> Self;
 }
 
-/// A valid configuration.
 #[derive(Debug, Clone)]
 pub struct ValidConfig<N> {
     /// The settings, with defaults.
     pub settings: Settings,
-    /// The section `notify`.
     pub notify: N,
     /// The warnings, in the order of the lines.
     pub warnings: Vec<Fault>,
@@ -53,12 +50,10 @@ pub struct ValidConfig<N> {
     pub source: Source,
 }
 
-/// Reads the file `path`.
 pub fn load<N: NotifySection>(path: &Path) -> Result<ValidConfig<N>, LoadError> {
     read(&contents(path)?, path)
 }
 
-/// The content of the file `path`.
 pub fn contents(path: &Path) -> Result<Vec<u8>, LoadError> {
     let unreadable = |source: io::Error| match source.kind() {
         io::ErrorKind::NotFound => LoadError::Missing(path.to_owned()),
@@ -95,7 +90,6 @@ pub struct Text<'a> {
     pub layer: ConfigLayer,
     /// The name of the file in messages.
     pub file: &'a Path,
-    /// The content.
     pub text: &'a str,
 }
 

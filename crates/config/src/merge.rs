@@ -44,7 +44,6 @@ fn merged(
     }
 }
 
-/// Whether the value at `path` is replaced as a whole.
 fn is_replaced_whole<N: NotifySection>(path: &[&str]) -> bool {
     match path {
         ["profiles" | "vms", _, "schedule", _] => true,

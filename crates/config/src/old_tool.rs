@@ -52,7 +52,6 @@ impl OldTool {
         }
     }
 
-    /// The name of the tool's service.
     pub fn service(self) -> &'static str {
         match self {
             Self::Vms => "vm_autoscale",

@@ -49,31 +49,25 @@ pub struct Node {
     pub place: Place,
     /// The last line of the node.
     pub end: usize,
-    /// The content.
     pub value: Value,
 }
 
-/// The content of a node.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Value {
     /// Nothing, `~` or `null`.
     Null,
     /// Text, quoted or not.
     Scalar(String),
-    /// A sequence.
     List(Vec<Node>),
     /// A mapping, in the order of the file.
     Map(Vec<Entry>),
 }
 
-/// A key and its value.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Entry {
-    /// The key.
     pub key: String,
     /// The start of the key.
     pub place: Place,
-    /// The value.
     pub value: Node,
 }
 

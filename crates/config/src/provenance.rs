@@ -10,19 +10,15 @@ use super::resolve::{DEFAULT_PROFILE, layers, origin, without_windows};
 use super::windows::{self, WindowLayer};
 use vm_autoscale_model::{Days, Moment, Overrides, TimeOfDay, VmId, Window, Zone};
 
-/// The origin of a value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Origin {
-    /// The built-in default.
     BuiltIn,
     /// The VM's tag.
     Tag,
-    /// A file.
     File {
         /// The key: `profiles.big.cpu.max`.
         path: String,
-        /// The place.
         #[serde(flatten)]
         place: Place,
     },
@@ -51,14 +47,12 @@ pub struct Effective {
     pub key: String,
     /// The value in the notation of the file.
     pub value: String,
-    /// The origin.
     pub from: Origin,
 }
 
 /// The effective settings of a VM at one time.
 #[derive(Debug, Clone, PartialEq)]
 pub struct EffectiveVm {
-    /// The settings.
     pub settings: Vec<Effective>,
     /// The windows of the schedule, open and closed ones.
     pub windows: Vec<EffectiveWindow>,
@@ -118,7 +112,6 @@ pub struct Provenance {
     node: Vec<Effective>,
 }
 
-/// The profile does not exist.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("there is no profile {0:?}")]
 pub struct NoProfile(String);

@@ -54,7 +54,6 @@ pub(super) struct Unknown {
     pub(super) secret: bool,
 }
 
-/// The result of reading a file.
 pub struct ReadResult {
     /// The faults, in the order of the lines.
     pub faults: Vec<Fault>,
@@ -95,7 +94,6 @@ impl Diagnostics {
         self.add_fault(Fault::new(place, path, message, hint));
     }
 
-    /// Adds a fault of any kind.
     pub(super) fn add_fault(&self, fault: Fault) {
         let mut findings = self.findings.borrow_mut();
         findings.at_fault.insert(fault.path.clone());
@@ -159,7 +157,6 @@ impl Diagnostics {
         }
     }
 
-    /// Adds an unknown key.
     pub(super) fn unknown(&self, unknown: Unknown) {
         self.findings.borrow_mut().unknown.push(unknown);
     }

@@ -43,7 +43,6 @@ pub struct Section<'a> {
 }
 
 impl<'a> Section<'a> {
-    /// The root of the file.
     pub fn root(node: &'a Node, report: &'a Diagnostics) -> Self {
         let empty = Self {
             entries: &[],
@@ -204,7 +203,6 @@ impl<'a> Section<'a> {
         found
     }
 
-    /// The place of the section.
     pub fn place(&self) -> Place {
         self.place
     }
@@ -283,7 +281,6 @@ impl<'a> Section<'a> {
         self.report.fault(place, &self.key_path(key), message, None);
     }
 
-    /// Reports a fault at a place.
     pub fn fault_at(&self, place: Place, path: &str, message: &str) {
         self.report.fault(place, path, message, None);
     }
@@ -308,12 +305,10 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// Whether the section has a fault.
     pub fn is_at_fault(&self) -> bool {
         self.report.has_fault_in(&self.path)
     }
 
-    /// Whether the section has no entries.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }

@@ -41,7 +41,6 @@ impl WindowLayer {
         }
     }
 
-    /// Whether the window is open at `now`.
     pub(super) fn is_open(&self, now: Moment, zone: &Zone) -> bool {
         let window = self.window(Overrides::default());
         window.open_until(now, zone).is_some()
@@ -245,7 +244,6 @@ fn overlap(one: &WindowLayer, other: &WindowLayer) -> bool {
     pairs.any(|((from, to), (opens, closes))| from < closes && opens < to)
 }
 
-/// The name of a window.
 struct WindowName(String);
 
 impl Scalar for WindowName {

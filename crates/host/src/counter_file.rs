@@ -38,7 +38,6 @@ impl CounterFile {
         }
     }
 
-    /// The path of the file.
     pub fn path(&self) -> &Path {
         &self.path
     }

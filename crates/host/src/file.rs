@@ -20,37 +20,28 @@ pub(super) const COUNTERS_MAX: usize = 4096;
 /// The size limit of a file that the agent wrote itself, in bytes: twice the learned state of 5,000 VMs.
 const OWN_MAX: u64 = 128 << 20;
 
-/// A file could not be read or parsed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// The system returned an error. This includes a missing file: see [`ReadError::is_missing`].
     #[error("cannot read {}: {error}", path.display())]
     Io {
-        /// The file.
         path: PathBuf,
-        /// The system's error.
         error: io::Error,
     },
-    /// The file is larger than the limit.
     #[error("cannot read {}: the file is larger than {} KiB", path.display(), most >> 10)]
     TooLarge {
-        /// The file.
         path: PathBuf,
         /// The limit in bytes.
         most: u64,
     },
-    /// The file was read, but its content is not as expected.
     #[error("cannot understand {}: {why}", path.display())]
     Content {
-        /// The file.
         path: PathBuf,
-        /// The reason.
         why: String,
     },
 }
 
 impl ReadError {
-    /// The error for a file `path` whose content cannot be parsed because of `why`.
     pub fn content(path: &Path, why: impl Into<String>) -> Self {
         Self::Content {
             path: path.to_owned(),

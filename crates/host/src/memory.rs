@@ -18,7 +18,6 @@ pub struct NodeMemory {
     /// The discarded parts of transparent huge pages. A balloon discards 4 KiB at a time, and the kernel splits such pages only under
     /// memory pressure (mm/huge_memory.c: deferred_split_scan), so MemAvailable does not include them.
     pub discarded: Mib,
-    /// The swap space in use.
     pub swapped: Mib,
     /// All swap space.
     pub swap: Mib,

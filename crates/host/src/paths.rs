@@ -16,12 +16,10 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// The layout under `root`.
     pub fn new(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into() }
     }
 
-    /// The root directory.
     pub fn root(&self) -> &Path {
         &self.root
     }

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use super::file::{ReadError, read_own};
 use vm_autoscale_model::{DecodeError, Format, Stored, UnknownFormat};
 
-/// The options of [`write_atomic`].
 #[derive(Debug, Clone, Copy)]
 pub struct WriteOptions {
     /// The file's permissions. They apply before the first byte is written. `None` leaves them to the file system.
@@ -112,10 +111,8 @@ pub fn check_format(path: &Path, format: Format) -> Result<(), UnknownFormat> {
     lines.try_for_each(|line| format.check(line))
 }
 
-/// The result of [`load`].
 #[derive(Debug, PartialEq)]
 pub enum LoadResult<T> {
-    /// The file has a value.
     Value(T),
     /// There is no file.
     Missing,

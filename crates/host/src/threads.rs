@@ -12,7 +12,6 @@ use tokio::time::{Instant, timeout};
 
 use vm_autoscale_model::lock;
 
-/// The reason why work has no result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NoAnswer {
     /// The work has not ended within this time. It can still end later.
@@ -52,7 +51,6 @@ impl Threads {
         }
     }
 
-    /// The time limit for one piece of work.
     pub fn limit(&self) -> Duration {
         self.limit
     }

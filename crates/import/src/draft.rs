@@ -44,7 +44,6 @@ const ABOVE: [(&str, &[&str]); 4] = [
 /// The line and the key in the old file. A default has no line.
 pub(super) type OldKey = (Option<usize>, String);
 
-/// The place and key of `written`.
 pub(super) fn from<T>(written: &Spanned<T>) -> OldKey {
     (Some(written.place.line), written.path.clone())
 }
@@ -58,7 +57,6 @@ pub(super) struct Value {
     text: String,
     from: OldKey,
     result: LineResult,
-    /// An explanation.
     why: Option<String>,
     /// Whether the report shows the value.
     shown: bool,
@@ -92,7 +90,6 @@ impl Value {
         self
     }
 
-    /// Adds an explanation.
     pub(super) fn with_explanation(mut self, why: &str) -> Self {
         self.why = Some(why.to_owned());
         self
@@ -119,7 +116,6 @@ impl Value {
     }
 }
 
-/// The new file.
 #[derive(Debug, Default)]
 pub(super) struct Draft {
     values: Vec<Value>,
@@ -263,7 +259,6 @@ impl Draft {
         self.values.iter().filter(shown).map(Value::line)
     }
 
-    /// The files with secrets.
     pub(super) fn secrets(&self) -> Vec<SecretFile> {
         let secrets = self.values.iter().filter_map(|value| value.secret.clone());
         secrets.collect()
@@ -343,7 +338,6 @@ impl Value {
         text.push('\n');
     }
 
-    /// The report line.
     fn line(&self) -> Line {
         Line {
             line: self.from.0,

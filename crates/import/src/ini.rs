@@ -8,7 +8,6 @@ use vm_autoscale_config::{ConfigLayer, Place};
 /// The maximum length of the name of a section or a key, in bytes.
 const NAME: usize = 128;
 
-/// Whether `text` is the INI file.
 pub(super) fn is_ini(text: &str) -> bool {
     let mut lines = text.split(['\n', '\r']);
     lines.any(|line| content(line) == "[DEFAULT]")

@@ -42,7 +42,6 @@ pub struct Options {
     pub secrets: PathBuf,
 }
 
-/// The result of the conversion.
 #[derive(Debug)]
 pub struct Import {
     /// The tool that the old file belongs to.
@@ -60,19 +59,16 @@ pub struct Import {
 /// A file for a secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SecretFile {
-    /// The path in the new configuration.
     pub path: PathBuf,
     /// The content.
     pub secret: Secret,
 }
 
-/// The reason why the old file cannot be converted.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
     /// The file is not valid YAML.
     #[error(transparent)]
     Unreadable(Invalid),
-    /// The file is not a configuration of an old tool.
     #[error(
         "{} is not a file of proxmox-vm-autoscale or proxmox-lxc-autoscale: it has none of the sections {}, DEFAULT", .0.display(), OldTool::Vms.sections().join(", ")
     )]
@@ -83,15 +79,12 @@ pub enum ImportError {
          option for the other nodes of its cluster", .0.join(", ")
     )]
     WhichHost(Vec<String>),
-    /// The file does not have this host.
     #[error("the file has no host {asked:?}; its hosts: {}", .known.join(", "))]
     NoHost {
-        /// The host.
         asked: String,
         /// The hosts of the file.
         known: Vec<String>,
     },
-    /// The result exceeds the maximum size of a configuration.
     #[error(
         "the result would be larger than 1 MiB, the maximum for a configuration; split the list of virtual machines"
     )]

@@ -19,7 +19,6 @@ const NAME: usize = 60;
 /// The keys for the login of the old agent.
 const SSH: [&str; 4] = ["ssh_user", "ssh_password", "ssh_key", "ssh_port"];
 
-/// A host of the old file.
 pub(super) struct Host {
     name: String,
     address: Option<String>,

@@ -6,7 +6,6 @@ use strum::VariantArray;
 
 use vm_autoscale_config::{Fault, FaultKind};
 
-/// The result for a setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 #[derive(strum::Display, strum::VariantArray)]
@@ -54,7 +53,6 @@ pub fn counts(lines: &[Line]) -> String {
 pub struct Line {
     /// The line in the old file; `None` if no single line is the source, as for a default of the old tool.
     pub line: Option<usize>,
-    /// The result.
     pub result: LineResult,
     /// The old key, with numbers from 0 for list items, or a description of the source. Empty for a fault that has
     /// no key.
@@ -63,7 +61,6 @@ pub struct Line {
     pub new: Option<String>,
     /// The new value, if it is not secret.
     pub value: Option<String>,
-    /// An explanation.
     pub why: Option<String>,
 }
 
@@ -91,7 +88,6 @@ impl Serialize for Line {
 }
 
 impl Line {
-    /// The line for a fault in the old file.
     pub(super) fn fault(mut fault: Fault) -> Self {
         match fault.kind {
             // The text can be a secret with the wrong indentation.

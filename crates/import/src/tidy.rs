@@ -22,7 +22,6 @@ const ALSO_AT_THE_TOP: [&str; 7] = [
     "use_remote_proxmox",
 ];
 
-/// The tree in its tidy form.
 pub(super) fn tidy(mut root: Node, tool: OldTool, converter: &mut Converter) -> Node {
     if let (OldTool::Containers, Value::Map(entries)) = (tool, &mut root.value) {
         join_defaults(entries);

@@ -30,7 +30,6 @@ const PAGE_STRUCTURES: f64 = 0.016;
 /// first DIMM that the guest does not release (`Memory.pm: qemu_memory_hotplug`).
 const DIMMS_AT_A_TIME: usize = 16;
 
-/// The state of each method of `vm`, at `now`.
 pub fn method_states(vm: &VmView, now: Moment) -> Vec<MethodState> {
     let methods: &[Method] = match vm.kind() {
         GuestKind::Qemu => &[
@@ -49,7 +48,6 @@ pub fn method_states(vm: &VmView, now: Moment) -> Vec<MethodState> {
     states.collect()
 }
 
-/// The state of one method of `vm`, at `now`.
 pub fn method_state(vm: &VmView, method: Method, now: Moment) -> MethodState {
     match method {
         Method::Vcpus => vcpus(vm),

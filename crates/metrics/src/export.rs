@@ -29,7 +29,6 @@ pub struct Exporter {
 }
 
 impl Exporter {
-    /// An exporter for the node under `layout`.
     pub fn new(layout: Layout) -> Self {
         Self {
             began: None,

@@ -27,7 +27,6 @@ pub(super) struct Families {
     pub(super) changes: Changes,
 }
 
-/// Labels of one sample.
 type Labels = Vec<(&'static str, String)>;
 
 impl Collector for Families {
@@ -160,7 +159,6 @@ fn figures(state: &State, out: &mut DescriptorEncoder<'_>) -> Result<(), Error> 
     )
 }
 
-/// The histogram of the durations of decisions.
 fn tick_durations(ticks: &TickTimes, out: &mut DescriptorEncoder<'_>) -> Result<(), Error> {
     let help = "How long decisions took since the agent started";
     let mut family =

@@ -15,7 +15,6 @@ use vm_autoscale_record::{ResourceState, State};
 /// The largest size of a datagram, in bytes: a packet of 1,500 bytes minus its headers.
 const DATAGRAM: usize = 1400;
 
-/// A server as configured in Proxmox VE.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Server {
     pub(super) id: String,

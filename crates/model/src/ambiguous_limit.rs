@@ -15,9 +15,7 @@ const MOST_TIMES: u32 = 8;
 /// A number that looks like a percentage without its sign.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AmbiguousLimit {
-    /// Whether the limit is the maximum.
     pub is_max: bool,
-    /// The number.
     pub number: u64,
 }
 
@@ -114,7 +112,6 @@ impl AmbiguousLimits {
         }
     }
 
-    /// The ambiguous limit of `resource`.
     pub fn of(&self, resource: Resource) -> Option<AmbiguousLimit> {
         match resource {
             Resource::Cpu => self.cpu,

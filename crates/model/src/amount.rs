@@ -78,7 +78,6 @@ pub enum Amount {
 }
 
 impl Amount {
-    /// The resource of this amount.
     pub fn resource(self) -> Resource {
         match self {
             Self::Cpu(_) => Resource::Cpu,

@@ -14,7 +14,6 @@ pub enum AutoBallooning {
 }
 
 impl AutoBallooning {
-    /// The auto-ballooning of a VM with these options.
     pub fn of(memory: Mib, balloon: Option<Mib>, shares: Option<u32>) -> Self {
         match balloon.filter(|size| *size > Mib::ZERO && shares != Some(0)) {
             None => Self::Off,

@@ -107,13 +107,9 @@ impl<T: Copy + Into<Amount>> fmt::Display for Bound<T> {
 /// The limits of a profile or a window that are percentages. [`VmSettings::for_guest`] turns them into sizes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct RelativeLimits {
-    /// The least CPU.
     pub cpu_min: Option<Percentage>,
-    /// The most CPU.
     pub cpu_max: Option<Percentage>,
-    /// The least memory.
     pub memory_min: Option<Percentage>,
-    /// The most memory.
     pub memory_max: Option<Percentage>,
     /// The least memory, if it was written without a unit, and so may be meant as a percentage.
     #[serde(skip)]
@@ -124,7 +120,6 @@ pub struct RelativeLimits {
 }
 
 impl RelativeLimits {
-    /// Whether no limit is a percentage.
     pub fn is_empty(&self) -> bool {
         [self.cpu_min, self.cpu_max, self.memory_min, self.memory_max] == [None; 4]
     }

@@ -31,7 +31,6 @@ pub enum Capability {
     },
     /// The method does not move, and a power cycle does not change that.
     No {
-        /// The reason.
         why: CapabilityCause,
     },
 }
@@ -76,14 +75,11 @@ impl Capability {
 /// An option of a VM and the value that it should have.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Setting {
-    /// The option.
     pub option: String,
-    /// The value of the option.
     pub value: String,
 }
 
 impl Setting {
-    /// `option` with `value`.
     pub fn new(option: &str, value: impl fmt::Display) -> Self {
         Self {
             option: option.to_owned(),

@@ -10,13 +10,11 @@ use crate::Mib;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(from = "String", into = "String")]
 pub enum CapabilityCause {
-    /// The VM is not running.
     NotRunning,
     /// The agent has not read the container.
     NotRead,
     /// Containers do not have the method.
     OnlyForVms,
-    /// The architecture has no CPU hotplug.
     VcpusNeedX86,
     /// `hotplug` lacks `cpu`.
     NoCpuHotplug,
@@ -33,13 +31,11 @@ pub enum CapabilityCause {
     /// Windows sends no statistics. They come from a service, not from the driver (virtio-win: Balloon/sys/queue.c:
     /// BalloonIoWrite).
     NoBalloonService,
-    /// The VM uses huge pages.
     HugePages,
     /// The VM has a device of the node.
     Passthrough,
     /// The option `args` pins the memory.
     PinnedByArgs,
-    /// The VM has encrypted memory.
     Encrypted,
     /// The VM has a shared directory.
     Virtiofs,
@@ -54,7 +50,6 @@ pub enum CapabilityCause {
     StartedWithoutSlots,
     /// An option of the VM does not go with its virtio-mem device.
     VirtioMemConflict,
-    /// The balloon driver has stopped sending statistics.
     DriverSilent {
         /// The age of the last statistics.
         seconds: u64,

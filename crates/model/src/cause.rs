@@ -67,11 +67,8 @@ pub enum NoAnswer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Per {
-    /// An hour.
     Hour,
-    /// A day.
     Day,
-    /// A month.
     Month,
 }
 

@@ -11,7 +11,6 @@ use crate::NodeName;
 pub enum ClusterWarning {
     /// pmxcfs cannot reach the node.
     NodeOffline,
-    /// The node is in a partition without quorum.
     NoQuorum,
     /// The reading node has no quorum and cannot reach the node, which can be well.
     NodeUnreachable,

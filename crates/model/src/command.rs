@@ -14,7 +14,6 @@ pub const REASON_MAX: usize = 200;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(from = "String", into = "String")]
 pub enum Actor {
-    /// The agent itself.
     Agent,
     /// The root user of the node, as Proxmox VE writes it.
     Root,
@@ -55,7 +54,6 @@ impl fmt::Display for Actor {
     }
 }
 
-/// The scope of a pause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[derive(strum::Display)]
@@ -76,20 +74,16 @@ pub struct ExpectedChange {
     pub to: Amount,
 }
 
-/// A command to the agent.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(tag = "command", rename_all = "snake_case")]
 pub enum Command {
     /// Change no VM until `resume`.
     Pause {
-        /// The scope.
         scope: PauseScope,
         /// The reason of the admin; may be empty.
         reason: String,
     },
-    /// End the pause.
     Resume {
-        /// The scope.
         scope: PauseScope,
     },
     /// Read the configuration again.
@@ -104,7 +98,6 @@ pub enum Command {
     },
     /// Make the recommended changes of a VM whose mode is not `auto`.
     Apply {
-        /// The VM.
         vmid: VmId,
         /// Only this resource.
         resource: Option<Resource>,
@@ -113,7 +106,6 @@ pub enum Command {
     },
     /// Opt a VM in by adding a tag.
     Manage {
-        /// The VM.
         vmid: VmId,
         /// The profile for the VM, if one is given.
         profile: Option<String>,
@@ -132,7 +124,6 @@ pub enum Command {
     },
     /// Prepare a VM for larger sizes: hot-plug, NUMA, a higher ceiling.
     Prepare {
-        /// The VM.
         vmid: VmId,
         /// Only show the settings.
         dry_run: bool,
@@ -148,7 +139,6 @@ pub enum Command {
     },
     /// Change the configured size of a guest.
     Rightsize {
-        /// The guest.
         vmid: VmId,
         /// The new number of cores.
         cpu: Option<u32>,
@@ -159,7 +149,6 @@ pub enum Command {
     },
     /// Bring back the configured size from before `rightsize`.
     UndoRightsize {
-        /// The guest.
         vmid: VmId,
         /// Only this resource.
         resource: Option<Resource>,
@@ -168,7 +157,6 @@ pub enum Command {
     },
     /// Restore the VM's own settings and stop managing the VM.
     Release {
-        /// The VM.
         vmid: VmId,
         /// Also give back memory that the node does not have.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -176,7 +164,6 @@ pub enum Command {
     },
     /// Cancel a release that is not finished.
     CancelRelease {
-        /// The VM.
         vmid: VmId,
     },
     /// Ask the agent of a VM's node to release the VM. The request waits for an agent that does not run.
@@ -198,11 +185,9 @@ pub enum Command {
     },
     /// Give a VM at least a certain size for a limited time.
     Hint {
-        /// The VM.
         vmid: VmId,
         /// The smallest size of one or both resources.
         at_least: Vec<Amount>,
-        /// The duration.
         #[serde(with = "crate::seconds")]
         #[schemars(with = "crate::schema::Seconds")]
         lasts: Duration,
@@ -214,7 +199,6 @@ pub enum Command {
     },
     /// Withdraw hints before they end.
     Withdraw {
-        /// The VM.
         vmid: VmId,
         /// Only hints for this resource.
         resource: Option<Resource>,
@@ -226,7 +210,6 @@ pub enum Command {
     },
     /// Set limits for a guest, in place of earlier ones for the same resource.
     Limit {
-        /// The guest.
         vmid: VmId,
         /// The limits in cores.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -239,7 +222,6 @@ pub enum Command {
     },
     /// Remove the limits that users set.
     Unlimit {
-        /// The guest.
         vmid: VmId,
         /// Only the limits of this resource.
         resource: Option<Resource>,
@@ -269,7 +251,6 @@ impl Command {
         }
     }
 
-    /// Whether the command only shows what it would do.
     pub fn is_dry_run(&self) -> bool {
         matches!(
             self,
@@ -307,19 +288,16 @@ impl Command {
     }
 }
 
-/// The result of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[derive(strum::IntoStaticStr)]
 #[strum(serialize_all = "lowercase")]
 pub enum CommandOutcome {
-    /// The command was carried out.
     Done,
     /// The command is not finished. The agent tries again.
     Waiting,
     /// The agent refused the command and changed nothing.
     Refused,
-    /// The agent tried to carry out the command and failed.
     Failed,
 }
 
@@ -335,11 +313,9 @@ impl CommandOutcome {
 pub struct CommandRecord {
     /// The command's number, unique on the node.
     pub id: u64,
-    /// The user that gave the command.
     pub by: Actor,
     /// The command.
     pub order: Command,
-    /// The result.
     pub outcome: CommandOutcome,
     /// The changes, or the reason for the failure; may be empty.
     pub detail: String,

@@ -25,7 +25,6 @@ use super::{BeforePrepare, Cores, GuestKind, Method, Mib};
 pub enum SizeOption {
     /// The number of plugged vCPUs.
     Vcpus,
-    /// The CPU limit.
     Cpulimit,
     /// The memory including all DIMMs.
     Memory,
@@ -132,7 +131,6 @@ impl SizeOption {
 #[schemars(extend("required" = ["kind", "cpulimit", "memory"]))]
 #[schemars(rename = "OwnerSettings")]
 pub struct ConfiguredOptions {
-    /// VM or container.
     #[serde(default)]
     pub kind: GuestKind,
     /// `sockets` × `cores` of a VM; 0 for a container.
@@ -145,7 +143,6 @@ pub struct ConfiguredOptions {
     pub vcpus: Option<u32>,
     /// `cpulimit`; `None` means no limit.
     pub cpulimit: Option<Cores>,
-    /// `memory`.
     pub memory: Mib,
     /// `balloon`; `None` means unset.
     pub balloon: Option<Mib>,
@@ -210,7 +207,6 @@ impl ConfiguredOptions {
         }
     }
 
-    /// The value of `option`.
     pub fn get(&self, option: SizeOption) -> SizeValue {
         match option {
             SizeOption::Vcpus => self.vcpus.map(u64::from),

@@ -7,14 +7,11 @@ use crate::{Amount, Mib, VmId};
 pub enum Correction {
     /// An edit in Proxmox VE is the new configured size, and the VM is prepared for it.
     Resized {
-        /// The size before.
         from: Amount,
-        /// The new size.
         to: Amount,
     },
     /// An edit that is not followed has lowered the balloon below the guest's need, and waits for the power cycle instead.
     Deferred {
-        /// The new size.
         to: Amount,
     },
     /// The memory options are taken back, because the guest has no balloon driver.

@@ -42,28 +42,22 @@ pub enum Severity {
 /// The guest that an event is about.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct VmRef {
-    /// The number of the guest.
     pub id: VmId,
     /// The name of the guest, without unprintable characters.
     pub name: VmName,
     /// The tags of the guest, in lower case.
     #[serde(default)]
     pub tags: Vec<String>,
-    /// VM or container.
     #[serde(default)]
     pub kind: GuestKind,
 }
 
-/// An event.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Event {
-    /// The time.
     pub at: Moment,
-    /// The node.
     pub node: NodeName,
     /// The guest, if the event concerns one.
     pub vm: Option<VmRef>,
-    /// The kind of event and its data.
     #[serde(flatten)]
     pub kind: EventKind,
 }
@@ -76,18 +70,15 @@ pub enum EventKind {
     Changed(Box<ChangeResult>),
     /// A guest has needed more than its maximum or its ceiling for some time.
     WantsMore {
-        /// The resource.
         resource: Resource,
         /// The size that the guest needs.
         wants: Amount,
-        /// The limit.
         limit: Amount,
         /// The reason for the limit, and what an admin can do.
         why: String,
     },
     /// The node has had too little capacity for its guests for some time.
     HostLimit {
-        /// The resource.
         resource: Resource,
         /// The reason, with numbers.
         why: String,
@@ -117,11 +108,8 @@ pub enum EventKind {
     },
     /// A person changed an option that the agent also sets.
     ByHand {
-        /// The option.
         option: SizeOption,
-        /// The previous value.
         from: SizeValue,
-        /// The new value.
         to: SizeValue,
         /// The time for which the agent keeps the new value.
         #[serde(with = "crate::seconds")]
@@ -155,14 +143,12 @@ pub enum EventKind {
     },
     /// A problem began: something that the agent needs does not work.
     Degraded {
-        /// The problem.
         what: Problem,
         /// The cause, and the reaction of the agent.
         why: String,
     },
     /// A problem ended.
     Recovered {
-        /// The problem.
         what: Problem,
         /// The duration of the problem.
         #[serde(with = "crate::seconds")]
@@ -176,16 +162,12 @@ pub enum EventKind {
     Daily(Day),
     /// The summary of the last week for the whole cluster. Only the journal and the notification channels get it.
     Weekly(Box<Week>),
-    /// The agent started.
     Started {
-        /// The version.
         version: String,
         /// The number of managed guests.
         managed: usize,
     },
-    /// The agent stopped.
     Stopped {
-        /// The reason.
         why: String,
     },
 }
@@ -208,7 +190,6 @@ pub struct Day {
 }
 
 impl Event {
-    /// The severity of the event.
     pub fn severity(&self) -> Severity {
         match &self.kind {
             EventKind::Changed(done) => match done.outcome {

@@ -10,17 +10,14 @@ use crate::{
 /// The tag that excludes a guest without any configuration.
 pub const EXCLUDING_TAG: &str = "no-autoscale";
 
-/// Whether `tags` have [`EXCLUDING_TAG`].
 pub fn has_excluding_tag(tags: &[String]) -> bool {
     tags.iter().any(|tag| tag == EXCLUDING_TAG)
 }
 
-/// The reason why a guest is excluded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exclusion<'a> {
     /// This entry of `select.exclude` selects the guest.
     Entry(&'a VmPattern),
-    /// The guest has [`EXCLUDING_TAG`].
     Tag,
 }
 

@@ -73,7 +73,6 @@ pub enum Scheduler {
 /// The answers for the loss of one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeLoss {
-    /// The node.
     pub node: NodeName,
     /// Whether the node is online. Of an offline node, only the HA guests that wait for their recovery count.
     pub online: bool,
@@ -94,7 +93,6 @@ pub enum AgentObstacle {
     Absent,
     /// The agent was stopped, or no longer reports.
     Stopped,
-    /// The agent is paused.
     Paused,
     /// The agent does not report what its VMs can give: it has an earlier version, or has just started.
     NoOffer,
@@ -134,7 +132,6 @@ pub enum FailoverAnswer {
 /// The answer for some guests of a lost node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Takeover {
-    /// The answer.
     pub answer: FailoverAnswer,
     /// Whether the answer is unknown. `answer` is then `no`, to be safe.
     #[serde(default)]
@@ -171,7 +168,6 @@ pub struct Takeover {
 /// The guests that one node takes over.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Arrivals {
-    /// The node.
     pub node: NodeName,
     /// The guests, in the order of their starts.
     pub guests: Vec<VmId>,
@@ -217,7 +213,6 @@ pub enum FailoverObstacle {
         vmid: Option<VmId>,
         /// What the node does not have.
         resource: LocalResource,
-        /// The node.
         node: NodeName,
     },
     /// A guest needs a path, a type of storage or a file that the agent cannot check on other nodes. The answer is then unknown.
@@ -227,12 +222,10 @@ pub enum FailoverObstacle {
     },
     /// A node that would get guests does not report its size.
     NoStatus {
-        /// The node.
         node: NodeName,
     },
     /// A guest whose memory was reclaimed would start on a node on which no agent returns it.
     StaysReduced {
-        /// The node.
         node: NodeName,
     },
     /// The guests would fit, but take their memory faster than the agent can reclaim it.
@@ -251,7 +244,6 @@ pub enum FailoverRisk {
 }
 
 impl FailoverRisk {
-    /// All kinds.
     pub const ALL: [Self; 3] = [Self::Memory, Self::Quorum, Self::Start];
 }
 

@@ -11,7 +11,6 @@ use crate::{Mib, Moment};
 /// The statistics of the agent. `status --agent` shows them.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Figures {
-    /// The durations of the ticks.
     pub ticks: TickTimes,
     /// The slots for `qm`.
     pub slots: Slots,
@@ -51,7 +50,6 @@ pub struct TickTimes {
     pub count: u64,
     /// The number of ticks that were skipped because an earlier tick took too long or the process was stopped.
     pub missed: u64,
-    /// The duration of the last tick.
     #[serde(with = "crate::seconds")]
     #[schemars(with = "crate::schema::Seconds")]
     pub last: Duration,
@@ -77,9 +75,7 @@ pub struct TickTimes {
     Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema,
 )]
 pub struct Slots {
-    /// The number of slots.
     pub all: usize,
-    /// The number of slots in use.
     pub taken: usize,
     /// The number of `qm` processes that wait and need no slot.
     pub waiting: usize,
@@ -116,9 +112,7 @@ pub struct UnresponsiveParts {
 /// The failures of one part since the agent started.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Failures {
-    /// The number of failures.
     pub count: u64,
-    /// The time of the last failure.
     pub last: Moment,
     /// The cause of the last failure.
     pub why: String,

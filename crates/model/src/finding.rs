@@ -25,7 +25,6 @@ pub enum Subject {
 }
 
 impl Subject {
-    /// The subject of a text about one guest.
     pub fn guest(vm: VmId) -> Self {
         Self::Guests([vm].into())
     }
@@ -43,7 +42,6 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// The sentence `text` with the subject `about`.
     pub fn new(about: Subject, text: impl Into<String>) -> Self {
         let text = text.into();
         Self { about, text }
@@ -83,7 +81,6 @@ impl Viewer {
     /// The replacement of a text that the user may not read.
     pub const HIDDEN: &str = "hidden, because it can name a guest on which you have no VM.Audit";
 
-    /// Whether the user may see the guest `vm`.
     pub fn sees_guest(&self, vm: VmId) -> bool {
         self.only_guests.as_ref().is_none_or(|of| of.contains(&vm))
     }

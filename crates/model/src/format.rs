@@ -108,9 +108,7 @@ pub enum DecodeError {
     Damaged(#[from] serde_json::Error),
 }
 
-/// A type that is stored as a JSON object.
 pub trait Stored: Serialize + DeserializeOwned {
-    /// The format.
     const FORMAT: Format;
 
     /// The JSON text with the version.

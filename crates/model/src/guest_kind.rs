@@ -26,7 +26,6 @@ pub enum GuestKind {
     /// A virtual machine. This is the default because older files contain only VMs.
     #[default]
     Qemu,
-    /// A container.
     Lxc,
 }
 

@@ -14,7 +14,6 @@ pub const LONGEST_HINT: Duration = Duration::from_secs(24 * 3600);
 /// A temporary lower limit. It never exceeds the limits of the VM and never shrinks it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Hint {
-    /// The VM.
     #[serde(rename = "vmid", alias = "vm")]
     pub vm: VmId,
     /// The least size.

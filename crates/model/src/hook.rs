@@ -12,10 +12,8 @@ use super::{Amount, VmId};
 pub struct Hook {
     /// The file with the secret that signs the requests.
     pub secret_file: PathBuf,
-    /// The VM.
     pub vm: VmId,
     /// The least sizes, one for each resource.
     pub at_least: Vec<Amount>,
-    /// The duration of the hint.
     pub lasts: Duration,
 }

@@ -13,7 +13,6 @@ pub struct Identity<'a> {
 }
 
 impl<'a> Identity<'a> {
-    /// The identity with these identifiers.
     pub fn new(uuid: &'a Option<String>, uid: &'a Option<String>) -> Self {
         Self {
             uuid: uuid.as_deref(),
@@ -39,7 +38,6 @@ impl<'a> Identity<'a> {
 }
 
 impl VmView {
-    /// The identifiers of the guest.
     pub fn identity(&self) -> Identity<'_> {
         Identity::new(&self.uuid, &self.uid)
     }

@@ -36,7 +36,6 @@ pub struct InvalidId {
 pub struct VmId(u32);
 
 impl VmId {
-    /// The number itself.
     pub fn get(self) -> u32 {
         self.0
     }
@@ -94,7 +93,6 @@ impl fmt::Display for VmId {
 pub struct NodeName(String);
 
 impl NodeName {
-    /// The name as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -164,7 +162,6 @@ impl VmName {
         Self(sanitize(raw, NAME_MAX))
     }
 
-    /// The cleaned text.
     pub fn as_str(&self) -> &str {
         &self.0
     }

@@ -48,16 +48,13 @@ impl AddAssign for Consumption {
 pub struct PeriodConsumption {
     /// The end of the day or the month.
     pub until: Moment,
-    /// The resource use.
     pub used: Consumption,
 }
 
 /// The resource use of a VM in the current day and month.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct BudgetUse {
-    /// The current day.
     pub day: PeriodConsumption,
-    /// The current month.
     pub month: PeriodConsumption,
 }
 
@@ -80,9 +77,7 @@ pub struct Hours(pub u32);
 /// The budget of a VM for one resource. When it is used up, the VM does not grow; `None` means unlimited.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct Budget {
-    /// The budget for a day.
     pub per_day: Option<Hours>,
-    /// The budget for a month.
     pub per_month: Option<Hours>,
 }
 
@@ -131,16 +126,13 @@ impl Serialize for Price {
 /// The prices of a plan.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct Prices {
-    /// The price of a core-hour.
     pub core_hour: Price,
-    /// The price of a GiB-hour.
     pub gib_hour: Price,
 }
 
 /// The currency and the prices of the ledger.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct LedgerSettings {
-    /// The name of the currency.
     pub currency: Option<String>,
     /// The prices by plan and by the first day on which they are valid. The plan of a VM is its profile.
     pub prices: BTreeMap<String, BTreeMap<Date, Prices>>,
@@ -185,12 +177,10 @@ impl Period {
         Self::month_of(first)
     }
 
-    /// The first day.
     pub fn first(&self) -> Date {
         self.first
     }
 
-    /// The last day.
     pub fn last(&self) -> Date {
         self.last
     }
@@ -201,12 +191,10 @@ impl Period {
         is_month.then(|| self.first.strftime("%Y-%m").to_string())
     }
 
-    /// Whether `day` belongs to the period.
     pub fn has(&self, day: Date) -> bool {
         (self.first..=self.last).contains(&day)
     }
 
-    /// All days.
     pub fn days(&self) -> impl Iterator<Item = Date> {
         let last = self.last;
         let days = self.first.series(jiff::Span::new().days(1));

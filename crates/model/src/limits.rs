@@ -24,13 +24,9 @@ const ALL_CPUS: Cores = Cores::whole(8192);
 /// The limits of a guest's size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Limits {
-    /// The least CPU.
     pub cpu_min: Cores,
-    /// The most CPU.
     pub cpu_max: Cores,
-    /// The least memory.
     pub memory_min: Mib,
-    /// The most memory.
     pub memory_max: Mib,
 }
 
@@ -61,7 +57,6 @@ impl Limits {
         }
     }
 
-    /// The minimum and the maximum of `resource`.
     pub fn of(&self, resource: Resource) -> [Amount; 2] {
         match resource {
             Resource::Cpu => [self.cpu_min, self.cpu_max].map(Amount::Cpu),

@@ -41,7 +41,6 @@ pub struct Safeguards {
 /// A size that the agent sets through QEMU's monitor or in a control group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LiveSize {
-    /// The guest.
     pub vm: VmId,
     /// The balloon of a VM, or the memory limit of a container.
     pub method: Method,
@@ -56,9 +55,7 @@ pub struct LiveSize {
 /// The target of a VM's balloon, or the memory limit of a container.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct MemoryTarget {
-    /// The size.
     pub size: Mib,
-    /// Who has set it.
     pub set_by: SetBy,
     /// The reason of the agent's last change that led away from the configured size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -67,13 +64,11 @@ pub struct MemoryTarget {
     pub awaits_file: bool,
 }
 
-/// Who has set a [`MemoryTarget`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum SetBy {
     /// Proxmox VE, from the configuration file: at a start, or for an edit.
     File,
-    /// The agent.
     Agent,
     /// pvestatd.
     AutoBallooning,

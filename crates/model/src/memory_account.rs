@@ -43,7 +43,6 @@ impl MemoryAccount {
         missing(more, self.free)
     }
 
-    /// The last boot of `vm`.
     pub fn last_boot(&self, vm: VmId) -> LastBoot {
         self.boots.get(&vm).copied().unwrap_or_default()
     }

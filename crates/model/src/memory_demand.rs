@@ -34,7 +34,6 @@ pub struct MemoryDemand {
     /// Whether khugepaged takes back what balloons have freed.
     #[serde(skip)]
     pub refills_huge_pages: bool,
-    /// The swap space in use.
     pub swapped: Mib,
     /// All swap space.
     pub swap: Mib,
@@ -92,7 +91,6 @@ impl LastBoot {
     /// A guest that touches this fraction clears all of its memory, as Linux does with `init_on_free=1`.
     const NEARLY_ALL: f64 = 0.9;
 
-    /// Whether this is [`Self::Unknown`].
     pub fn is_unknown(&self) -> bool {
         *self == Self::Unknown
     }
@@ -154,7 +152,6 @@ impl RunPhase {
 /// Memory that is held free for a start. It counts as a VM that has started and touched nothing yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct MakeRoomRequest {
-    /// The amount.
     pub memory: Mib,
     /// The guest that is to start. While it runs on this node, the guest counts instead of the request.
     pub vm: Option<VmId>,
@@ -165,7 +162,6 @@ pub struct MakeRoomRequest {
 pub struct AutoBallooned {
     /// The memory usage of the node above which pvestatd shrinks them: `ballooning-target`.
     pub target: Percent,
-    /// The number of these VMs.
     pub vms: u32,
     /// The memory that they occupy above their `balloon`.
     pub above_minimum: Mib,

@@ -56,7 +56,6 @@ impl Method {
     /// (pve-container: Config.pm: $confdesc).
     pub const CPULIMIT_MAX: Cores = Cores::whole(128);
 
-    /// The resource that this method changes.
     pub fn resource(self) -> Resource {
         match self {
             Self::Vcpus | Self::Cpulimit | Self::ContainerCpuLimit | Self::Cores => Resource::Cpu,
@@ -119,7 +118,6 @@ impl Method {
         self == other || self == Self::VirtioMem && other == Self::Balloon
     }
 
-    /// Whether the method plugs and unplugs DIMMs.
     pub fn plugs_dimms(self) -> bool {
         match self {
             Self::Dimm => true,

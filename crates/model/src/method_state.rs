@@ -11,7 +11,6 @@ use super::{Amount, Capability, Method, Mib, Reading, Reason, Size};
 /// The crates that know Proxmox VE create it, so `decide` needs no knowledge of Proxmox VE.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct MethodState {
-    /// The method.
     #[serde(rename = "lever")]
     pub method: Method,
     /// Whether the method moves now, and the reason if it does not.

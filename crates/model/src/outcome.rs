@@ -55,7 +55,6 @@ impl Outcome {
 pub struct ChangeResult {
     /// The requested change.
     pub change: Change,
-    /// The outcome.
     pub outcome: Outcome,
     /// The allocation after the change, as read back.
     pub now: Reading<Amount>,

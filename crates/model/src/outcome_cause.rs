@@ -56,7 +56,6 @@ pub enum OutcomeCause {
     Paused,
     /// The agent cannot read this file, which says whether the node is paused.
     PauseUnknown(PathBuf, String),
-    /// The cluster has no quorum.
     NoQuorum,
     /// The configuration of the guest is no longer on this node.
     LeftNode(NodeName),
@@ -121,7 +120,6 @@ pub enum OutcomeCause {
     /// The command that reverts the pending value did not start, for this cause.
     RevertNotStarted(PendingOption, Box<Self>),
 
-    /// The process of the VM has ended.
     ProcessEnded,
     /// The configuration and QEMU have different DIMMs.
     #[serde(rename = "ModulesDiffer")]
@@ -147,7 +145,6 @@ pub enum OutcomeCause {
     },
     /// QEMU has the new value. The reaction of the guest is unknown, for this cause.
     UseUnknown(Box<Self>),
-    /// QEMU reports no vCPU threads.
     NoVcpuThreads,
     /// The guest does not report its total memory.
     NoTotalMemory,
@@ -156,7 +153,6 @@ pub enum OutcomeCause {
     /// The balloon and the statistics of the guest did not settle.
     Unsettled,
 
-    /// The container has stopped.
     ContainerStopped,
     /// The kernel has the new value of the container, and the configuration does not.
     OnlyInKernel,
@@ -188,7 +184,6 @@ pub enum OutcomeCause {
     PreviousLimitRejected(String),
     /// The configuration of the container did not get its previous memory back.
     NotRestored {
-        /// The container.
         vm: VmId,
         /// The previous memory.
         memory: Mib,
@@ -207,11 +202,8 @@ pub enum OutcomeCause {
 /// An option of a guest whose value waits for a power cycle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PendingOption {
-    /// VM or container.
     pub kind: GuestKind,
-    /// The guest.
     pub vm: VmId,
-    /// The name of the option.
     pub option: &'static str,
 }
 
@@ -221,7 +213,6 @@ impl OutcomeCause {
         Self::Text(error.to_string())
     }
 
-    /// This cause, followed by `next`.
     pub fn followed_by(self, next: Self) -> Self {
         Self::FollowedBy(Box::new(self), Box::new(next))
     }

@@ -46,7 +46,6 @@ pub struct Outlook {
 /// An expected shrink.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct NextShrink {
-    /// The new size.
     pub to: Amount,
     /// The earliest time.
     pub not_before: Moment,

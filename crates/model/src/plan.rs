@@ -64,7 +64,6 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Whether `change` is the scale-up of a guest that is under pressure.
     pub fn is_urgent(&self, change: &Change) -> bool {
         self.urgent.contains(&(change.vm, change.method.resource()))
     }
@@ -78,7 +77,6 @@ impl Plan {
         }
     }
 
-    /// The verdict of `resource` of `vm`.
     pub fn verdict(&self, vm: VmId, resource: Resource) -> Option<&Verdict> {
         self.verdicts.get(self.verdict_index(vm, resource)?)
     }
@@ -124,9 +122,7 @@ pub struct FullNode {
 /// A migration that an admin could start.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Migration {
-    /// The VM.
     pub vm: VmId,
-    /// The name of the VM.
     pub name: VmName,
     /// The memory that the VM occupies on this node.
     pub frees: Mib,
@@ -137,13 +133,9 @@ pub struct Migration {
 /// An option that a person changed in a guest's configuration. Changes by pvestatd or by the guest do not count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct ByHand {
-    /// The guest.
     pub vm: VmId,
-    /// The option.
     pub option: SizeOption,
-    /// The previous value.
     pub from: SizeValue,
-    /// The new value.
     pub to: SizeValue,
     /// Whether the value has not changed for a while. Until then the agent keeps the value but does not report it,
     /// because the person may still be editing.
@@ -155,7 +147,6 @@ pub struct ByHand {
 /// A change by hand that the agent keeps for a while.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct HeldByHand {
-    /// The change.
     pub change: ByHand,
     /// The duration (`hand_hold`).
     pub hold: Duration,
@@ -164,9 +155,7 @@ pub struct HeldByHand {
 /// One change of one resource of one VM.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Change {
-    /// The guest.
     pub vm: VmId,
-    /// The name of the guest.
     pub name: VmName,
     /// The method.
     #[serde(rename = "lever")]
@@ -175,7 +164,6 @@ pub struct Change {
     pub from: Amount,
     /// The new position.
     pub to: Amount,
-    /// The reason.
     pub reason: Reason,
 }
 
@@ -201,11 +189,8 @@ impl Change {
 /// The decision about one resource of one guest.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Verdict {
-    /// The guest.
     pub vm: VmId,
-    /// The name of the guest.
     pub name: VmName,
-    /// The resource.
     pub resource: Resource,
     /// The present need.
     pub need: Reading<Amount>,
@@ -227,7 +212,6 @@ pub struct Verdict {
     pub target: Option<Amount>,
     /// The size that the mode `auto` would set; `None` in that mode, or without a change.
     pub recommended: Option<Amount>,
-    /// The reason.
     pub reason: Reason,
     /// Whether the agent has made the guest smaller than its configured size, and the guest needs more or cannot be measured.
     #[serde(skip)]
@@ -258,7 +242,6 @@ pub struct Verdict {
 /// An open window of a guest's schedule.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct OpenWindow {
-    /// The name of the window in the configuration.
     pub name: String,
     /// The time at which the window closes.
     pub until: Moment,

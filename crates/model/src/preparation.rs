@@ -27,7 +27,6 @@ pub struct BeforePrepare {
 /// The settings with which a VM can get more resources.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Prepared {
-    /// The VM.
     pub vmid: VmId,
     /// The settings.
     pub set: Vec<Setting>,
@@ -58,7 +57,6 @@ pub struct Prepared {
     pub done: bool,
     /// The options that wait for a power cycle.
     pub pending: Vec<String>,
-    /// Whether the guest is a VM or a container.
     #[serde(default)]
     pub kind: GuestKind,
     /// How far the prepared guest can grow.

@@ -72,7 +72,6 @@ pub enum Problem {
 pub enum ProblemEnd {
     /// The VM was released or deleted.
     NotManaged,
-    /// The VM has stopped.
     NotRunning,
     /// The VM has moved to another node.
     Moved,
@@ -136,7 +135,6 @@ impl fmt::Display for Problem {
 }
 
 impl Problem {
-    /// The resource that the problem is about, if it is about one.
     pub fn resource(&self) -> Option<Resource> {
         match self {
             Self::HostFull(resource)

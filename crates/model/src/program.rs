@@ -18,24 +18,18 @@ pub fn command_line(program: &Argv) -> String {
 /// cores or mebibytes.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct ProgramQuestion {
-    /// The program.
     #[serde(skip)]
     pub program: Argv,
-    /// The VM.
     pub vm: VmId,
-    /// The name of the VM.
     pub name: VmName,
-    /// The resource.
     pub resource: Resource,
     /// The time of the decision.
     pub time: Moment,
     /// The present size.
     #[serde(serialize_with = "serialize_number")]
     pub allocation: Amount,
-    /// The minimum.
     #[serde(serialize_with = "serialize_number")]
     pub min: Amount,
-    /// The maximum.
     #[serde(serialize_with = "serialize_number")]
     pub max: Amount,
     /// The smallest step of the method.
@@ -57,7 +51,6 @@ pub struct ProgramQuestion {
 pub enum ProgramAnswer {
     /// The size that the program wants.
     Wants {
-        /// The size.
         amount: Amount,
         /// The time of the question.
         asked: Moment,

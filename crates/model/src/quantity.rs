@@ -7,13 +7,11 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// A text that is not a quantity of the expected kind.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("expected {expected}, got {got:?}")]
 pub struct QuantityError {
     /// The expected form, with an example.
     pub expected: &'static str,
-    /// The text.
     pub got: String,
 }
 
@@ -25,10 +23,8 @@ pub struct QuantityError {
 pub struct Cores(u32);
 
 impl Cores {
-    /// No CPU at all.
     pub const ZERO: Self = Self(0);
 
-    /// `n` whole cores.
     pub const fn whole(n: u32) -> Self {
         Self(n.saturating_mul(1000))
     }
@@ -54,17 +50,14 @@ impl Cores {
         self.0
     }
 
-    /// The number of cores, rounded up.
     pub fn ceil(self) -> u32 {
         self.0.div_ceil(1000)
     }
 
-    /// The number of cores, rounded down.
     pub fn floor(self) -> u32 {
         self.0 / 1000
     }
 
-    /// The difference, or zero if `other` is larger.
     #[must_use]
     pub fn saturating_sub(self, other: Self) -> Self {
         Self(self.0.saturating_sub(other.0))
@@ -104,7 +97,6 @@ impl<'de> Deserialize<'de> for Cores {
     }
 }
 
-/// Memory in mebibytes.
 #[derive(
     Debug,
     Clone,
@@ -123,10 +115,8 @@ impl<'de> Deserialize<'de> for Cores {
 pub struct Mib(pub u64);
 
 impl Mib {
-    /// No memory at all.
     pub const ZERO: Self = Self(0);
 
-    /// `n` gibibytes.
     pub const fn gib(n: u64) -> Self {
         Self(n * 1024)
     }
@@ -141,17 +131,14 @@ impl Mib {
         Self(mib.round() as u64)
     }
 
-    /// In mebibytes.
     pub fn as_f64(self) -> f64 {
         self.0 as f64
     }
 
-    /// In bytes.
     pub fn bytes(self) -> u64 {
         self.0.saturating_mul(1 << 20)
     }
 
-    /// `self - other`, at least zero.
     pub fn saturating_sub(self, other: Self) -> Self {
         Self(self.0.saturating_sub(other.0))
     }

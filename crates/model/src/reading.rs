@@ -12,7 +12,6 @@ use super::Moment;
 /// a short backup take less.
 pub const LONGEST_INTERRUPTION: Duration = Duration::from_secs(300);
 
-/// The source of a reading.
 #[derive(
     Debug,
     Clone,
@@ -38,10 +37,8 @@ pub enum Source {
     /// The statistics of the guest, which the balloon driver reports.
     #[strum(serialize = "guest statistics")]
     Guest,
-    /// QEMU, through QMP.
     #[strum(serialize = "QEMU")]
     Qemu,
-    /// The VM's configuration file.
     #[strum(serialize = "configuration")]
     ConfigFile,
     /// The result of `pvesh get /cluster/resources`, up to ten seconds old.
@@ -61,11 +58,9 @@ pub enum Source {
 pub enum Reading<T> {
     /// The value was read.
     Known {
-        /// The value.
         value: T,
         /// The time at which the value was valid, by the node's clock.
         at: Moment,
-        /// The source.
         source: Source,
     },
     /// The value could not be read. The text is the reason, as the end of a sentence: "the balloon driver does not
@@ -74,17 +69,14 @@ pub enum Reading<T> {
 }
 
 impl<T> Reading<T> {
-    /// A value read at `at` from `source`.
     pub fn known(value: T, at: Moment, source: Source) -> Self {
         Self::Known { value, at, source }
     }
 
-    /// An unknown value, with the reason.
     pub fn unknown(why: impl Into<String>) -> Self {
         Self::Unknown(why.into())
     }
 
-    /// The value, if there is one.
     pub fn value(&self) -> Option<&T> {
         match self {
             Self::Known { value, .. } => Some(value),
@@ -92,7 +84,6 @@ impl<T> Reading<T> {
         }
     }
 
-    /// The value, copied, if there is one.
     pub fn get(&self) -> Option<T>
     where
         T: Copy,
@@ -100,7 +91,6 @@ impl<T> Reading<T> {
         self.value().copied()
     }
 
-    /// The age of the value at `now`.
     pub fn age(&self, now: Moment) -> Option<Duration> {
         match self {
             Self::Known { at, .. } => Some(now.since(*at)),
@@ -147,7 +137,6 @@ impl<T> Reading<T> {
         }
     }
 
-    /// The same reading, by reference.
     pub fn as_ref(&self) -> Reading<&T> {
         match self {
             Self::Known { value, at, source } => Reading::Known {

@@ -18,12 +18,10 @@ pub enum Reason {
     // Changes.
     /// The guest needs more, because less than its reserve of memory is free.
     NeedsMore {
-        /// The present need.
         need: Amount,
     },
     /// The need of memory rises so fast that the guest gets more in advance.
     NeedRises {
-        /// The present need.
         need: Amount,
         /// Its rise in one second.
         per_second: Amount,
@@ -39,26 +37,22 @@ pub enum Reason {
     },
     /// The guest uses its whole allocation, so its need is unknown and larger.
     Saturated {
-        /// The usage.
         usage: Amount,
     },
     /// The CPU limit throttles the guest, so its need is larger than its usage.
     Throttled {
-        /// The usage.
         usage: Amount,
         /// The fraction of scheduler periods in which the guest was throttled.
         held_back: Percent,
     },
     /// vCPUs waited for a CPU of the node, so the need is larger than the usage.
     WaitsForCpu {
-        /// The usage.
         usage: Amount,
         /// The mean number of waiting vCPUs.
         waiting: Amount,
     },
     /// Usage dropped suddenly from nearly all of the guest's memory: its kernel has probably killed a program.
     ProgramKilled {
-        /// The present need.
         need: Amount,
         /// Whether the guest has counted the kill. Otherwise the agent concludes it from the usage.
         #[serde(default)]
@@ -93,7 +87,6 @@ pub enum Reason {
     #[serde(rename = "short_of_memory")]
     #[strum(serialize = "short_of_memory")]
     UnderMemoryPressure {
-        /// The present need.
         need: Amount,
     },
     /// The guest keeps reading from its disks while its page cache is full.
@@ -105,7 +98,6 @@ pub enum Reason {
     AboveThreshold {
         /// Usage in percent of the allocation.
         usage: Percent,
-        /// The threshold.
         high: Percent,
     },
     /// A daily peak begins soon.
@@ -117,7 +109,6 @@ pub enum Reason {
     },
     /// The policy program wants this size.
     AskedByProgram {
-        /// The size.
         wants: Amount,
     },
     /// A hint announces a higher need.
@@ -170,14 +161,11 @@ pub enum Reason {
     BelowThreshold {
         /// Usage in percent of the allocation.
         usage: Percent,
-        /// The threshold.
         low: Percent,
     },
     /// The allocation lies outside the admin's limits.
     OutsideLimits {
-        /// The lower limit.
         min: Amount,
-        /// The upper limit.
         max: Amount,
         /// The schedule window that sets the limit, if one does.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -204,7 +192,6 @@ pub enum Reason {
     },
     /// The guest needs more than its maximum.
     AtMax {
-        /// The maximum.
         max: Amount,
         /// The estimated need.
         wants: Amount,
@@ -214,12 +201,10 @@ pub enum Reason {
     },
     /// The guest needs less than its minimum.
     AtMin {
-        /// The minimum.
         min: Amount,
     },
     /// The guest needs more than QEMU can give it before a power cycle.
     AtCeiling {
-        /// The ceiling.
         ceiling: Amount,
         /// The estimated need.
         wants: Amount,
@@ -268,7 +253,6 @@ pub enum Reason {
     },
     /// An admin set the value by hand, and the agent keeps it for a while.
     HeldByHand {
-        /// The value.
         value: Amount,
         /// The end of the hold.
         until: Moment,
@@ -293,7 +277,6 @@ pub enum Reason {
     BudgetUsedUp {
         /// The budget, in `unit`.
         budget: u32,
-        /// The unit.
         unit: BudgetUnit,
         /// The period of the budget.
         per: Per,
@@ -302,7 +285,6 @@ pub enum Reason {
     },
     /// The node has no capacity for more.
     HostFull {
-        /// The resource.
         resource: Resource,
         /// The free amount under the host limits.
         free: Amount,
@@ -395,7 +377,6 @@ pub enum Reason {
     Unlimited,
     /// The mode of the guest leaves the change to an admin.
     NotAutomatic {
-        /// The mode.
         mode: Mode,
         /// The recommended size.
         to: Amount,
@@ -404,33 +385,23 @@ pub enum Reason {
     },
 
     // The guest must not be changed.
-    /// The guest is on another node.
     OtherNode {
-        /// The node.
         node: NodeName,
     },
-    /// The guest does not run.
     NotRunning,
     /// QEMU runs, but the guest is suspended.
     NotExecuting {
         /// The state in QEMU.
         state: String,
     },
-    /// The guest is a template.
     Template,
-    /// The configuration of the guest is locked.
     Locked {
-        /// The kind of lock.
         lock: String,
     },
-    /// The guest could not be read.
     Unreadable {
-        /// The reason.
         why: String,
     },
-    /// The tags or settings of the guest are invalid.
     BadSettings {
-        /// The reason.
         why: String,
     },
     /// High availability works on the guest, or waits for an admin.
@@ -448,7 +419,6 @@ pub enum Reason {
         /// The obstacle.
         why: String,
     },
-    /// The cluster has no quorum.
     NoQuorum,
     /// An admin paused the agent.
     Paused {
@@ -460,7 +430,6 @@ pub enum Reason {
 /// The need of a guest, now and in the window of its policy.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct RecentNeed {
-    /// The present need.
     pub need: Amount,
     /// The highest need in the window.
     pub peak: Amount,

@@ -10,9 +10,7 @@ use super::{GuestKind, Mib, OutcomeCause, Undone, VmId};
 /// A finished release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Released {
-    /// The VM.
     pub vmid: VmId,
-    /// Whether the guest is a VM or a container.
     #[serde(default)]
     pub kind: GuestKind,
     /// The commands that restore the configured options, in order.
@@ -37,7 +35,6 @@ pub struct Released {
 }
 
 impl Released {
-    /// The result for a guest that needed no change.
     pub fn unchanged(vmid: VmId, kind: GuestKind) -> Self {
         Self {
             vmid,
@@ -70,7 +67,6 @@ impl Released {
 pub enum ReleaseWarning {
     /// The guest needs more than the configured balloon.
     BalloonNeeded {
-        /// The VM.
         vm: VmId,
         /// The configured balloon.
         configured: Mib,
@@ -95,7 +91,6 @@ pub enum ReleaseWarning {
     },
     /// A container keeps more memory than its configured size.
     LimitKept {
-        /// The container.
         vm: VmId,
         /// The kernel's limit; `None` if it is unknown.
         has: Option<Mib>,

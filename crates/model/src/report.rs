@@ -44,27 +44,20 @@ pub struct NeedReport {
 /// How far a node is overcommitted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeOvercommit {
-    /// The node.
     pub node: NodeName,
-    /// Its figures.
     pub memory: crate::Overcommit,
 }
 
-/// A node that gave no report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UnansweredNode {
-    /// The node.
     pub node: NodeName,
-    /// The reason.
     pub why: String,
 }
 
 /// The sums of a report.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NeedTotals {
-    /// The number of guests.
     pub guests: usize,
-    /// The number of starved guests.
     pub starved: usize,
     /// The memory of the guests that are not stopped.
     pub memory_mib: Mib,
@@ -116,17 +109,11 @@ pub enum SizeVerdict {
 /// The need of one guest.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct GuestNeed {
-    /// The number of the guest.
     pub vmid: VmId,
-    /// VM or container.
     pub kind: GuestKind,
-    /// The name of the guest.
     pub name: VmName,
-    /// The node of the guest.
     pub node: NodeName,
-    /// The resource pool of the guest.
     pub pool: Option<String>,
-    /// The tags of the guest.
     pub tags: Vec<String>,
     /// Whether the guest has opted in.
     pub managed: bool,
@@ -155,7 +142,6 @@ pub struct GuestNeed {
 /// The need of one resource, in cores or MiB. An unknown value is null.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ResourceNeed {
-    /// The verdict about this resource.
     pub verdict: SizeVerdict,
     /// The present size.
     pub has: Option<f64>,
@@ -261,14 +247,11 @@ pub enum DaysOfData {
 /// A command that a report suggests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NextCommand {
-    /// The command line.
     pub command: String,
-    /// The effect of the command.
     pub effect: String,
 }
 
 impl NeedReport {
-    /// The report of `node` about `guests`.
     pub fn new(at: Moment, node: NodeName, guests: Vec<GuestNeed>) -> Self {
         let mut report = Self {
             at,
@@ -316,7 +299,6 @@ impl NeedReport {
         self.sort_and_sum();
     }
 
-    /// The guest with the number `vm`.
     pub fn guest(&self, vm: VmId) -> Option<&GuestNeed> {
         self.guests.iter().find(|guest| guest.vmid == vm)
     }
@@ -363,7 +345,6 @@ impl NeedReport {
 }
 
 impl GuestNeed {
-    /// The need of `resource`.
     pub fn resource(&self, resource: Resource) -> &ResourceNeed {
         match resource {
             Resource::Cpu => &self.cpu,

@@ -9,9 +9,7 @@ use crate::{GuestKind, Resource, ScalingRange, VmId};
 /// The result of `rightsize` or of its undo for one guest.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct SizesSet {
-    /// The guest.
     pub vmid: VmId,
-    /// Whether the guest is a VM or a container.
     pub kind: GuestKind,
     /// The change of the CPU, in cores.
     pub cpu: Option<Resized>,
@@ -28,14 +26,12 @@ pub struct SizesSet {
 /// A resource that keeps its size.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LeftOut {
-    /// The resource.
     pub resource: Resource,
     /// The reason, as the end of a sentence.
     pub why: String,
 }
 
 impl SizesSet {
-    /// The result for a guest without a change.
     pub fn unchanged(vmid: VmId, kind: GuestKind) -> Self {
         Self {
             vmid,

@@ -8,7 +8,6 @@ use crate::{AmbiguousLimit, Resource, VmId};
 /// The requested and the reachable range of one resource, in cores or MiB.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ScalingRange {
-    /// The resource.
     pub resource: Resource,
     /// The configured size, without the overhead of a ceiling.
     pub size: f64,
@@ -81,18 +80,14 @@ pub enum Hindrance {
         /// That memory.
         memory: f64,
     },
-    /// The mode is not `auto`.
     NotAutomatic,
-    /// The method is `off`.
     MethodOff,
     /// The agent leaves the resource alone, because a limit looks like a percentage without its sign.
     AmbiguousLimit {
-        /// The limit.
         limit: AmbiguousLimit,
     },
     /// The running guest does not use the memory of its virtio-mem device.
     UnusedVirtioMem {
-        /// The reason.
         why: String,
     },
     /// No preparation helps.
@@ -102,7 +97,6 @@ pub enum Hindrance {
     },
     /// A reading is missing.
     Unknown {
-        /// The reason.
         why: String,
     },
 }

@@ -136,13 +136,9 @@ pub struct Days(u8);
 const NAMES: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 
 impl Days {
-    /// The whole week.
     pub const ALL: Self = Self(0b111_1111);
-    /// Monday to Friday.
     pub const WEEKDAYS: Self = Self(0b001_1111);
-    /// Saturday and Sunday.
     pub const WEEKEND: Self = Self(0b110_0000);
-    /// No day.
     pub const NONE: Self = Self(0);
 
     /// The days for a word of the configuration: `mon`, `weekdays`, `weekend`.
@@ -208,19 +204,14 @@ pub struct Overrides {
     /// The effect of decisions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mode: Option<Mode>,
-    /// The policy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub policy: Option<PolicyKind>,
-    /// The least CPU.
     #[serde(rename = "cpu.min", skip_serializing_if = "Option::is_none")]
     pub cpu_min: Option<Cores>,
-    /// The most CPU.
     #[serde(rename = "cpu.max", skip_serializing_if = "Option::is_none")]
     pub cpu_max: Option<Cores>,
-    /// The least memory.
     #[serde(rename = "memory.min", skip_serializing_if = "Option::is_none")]
     pub memory_min: Option<Mib>,
-    /// The most memory.
     #[serde(rename = "memory.max", skip_serializing_if = "Option::is_none")]
     pub memory_max: Option<Mib>,
     /// The limits that are percentages of the guest's size.
@@ -229,7 +220,6 @@ pub struct Overrides {
 }
 
 impl Overrides {
-    /// Applies the settings of the window to `own`.
     pub(super) fn apply(&self, own: &mut VmSettings) {
         own.mode = self.mode.unwrap_or(own.mode);
         own.policy = self.policy.unwrap_or(own.policy);

@@ -35,7 +35,6 @@ pub mod optional {
 
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
 
-    /// Writes the seconds, or null.
     pub fn serialize<S: Serializer>(
         span: &Option<Duration>,
         serializer: S,
@@ -46,7 +45,6 @@ pub mod optional {
         }
     }
 
-    /// Reads seconds or null.
     pub fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Option<Duration>, D::Error> {

@@ -28,7 +28,6 @@ pub struct Selector {
 }
 
 impl Selector {
-    /// The selector of a node with these `settings`.
     pub fn of(settings: &Settings) -> Self {
         Self {
             select: settings.select.clone(),
@@ -92,7 +91,6 @@ pub enum VmPattern {
 /// What the cluster stores about one guest, outside of its configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Membership {
-    /// The resource pool of the guest.
     pub pool: Option<String>,
     /// The registered tags of the guest, in lower case.
     pub registered_tags: Vec<String>,
@@ -107,7 +105,6 @@ pub struct Membership {
 /// The properties by which a guest is selected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Candidate<'a> {
-    /// The number of the guest.
     pub id: VmId,
     /// The name of the guest; may be empty.
     pub name: &'a str,
@@ -136,7 +133,6 @@ impl From<VmId> for VmPattern {
 }
 
 impl VmPattern {
-    /// Whether the entry selects the guest by its number.
     pub fn includes_id(&self, id: VmId) -> bool {
         matches!(self, Self::Ids(first, last) if (*first..=*last).contains(&id))
     }

@@ -19,7 +19,6 @@ use super::schedule::{Window, Zone};
 use super::select::{Candidate, Select};
 use crate::{Allow, Argv, Budget, Cores, Hook, LedgerSettings, Mib, Percent, Ratio, VmId};
 
-/// The whole configuration.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Settings {
     /// The time between two decisions.
@@ -36,11 +35,9 @@ pub struct Settings {
     pub profiles: BTreeMap<String, VmSettings>,
     /// VMs that have a section of their own.
     pub vms: BTreeMap<VmId, VmEntry>,
-    /// The limits of the node.
     pub host: HostLimits,
     /// The disk space for samples.
     pub history: HistoryLimits,
-    /// The export of metrics.
     pub metrics: MetricsSettings,
     /// The currency and the prices of the ledger.
     pub ledger: LedgerSettings,
@@ -94,18 +91,14 @@ pub enum Selection<'a> {
 /// The effective settings of one VM.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct VmSettings {
-    /// The profile.
     pub profile: String,
     /// The effect of decisions.
     pub mode: Mode,
-    /// The policy.
     pub policy: PolicyKind,
     /// The program of the policy `command`; empty with any other.
     #[serde(skip_serializing_if = "is_none")]
     pub command: Argv,
-    /// CPU.
     pub cpu: CpuSettings,
-    /// Memory.
     pub memory: MemorySettings,
     /// The limits that are percentages of the guest's size. Each applies where `cpu` or `memory` has no size for it.
     #[serde(skip_serializing_if = "crate::RelativeLimits::is_empty")]
@@ -179,28 +172,24 @@ fn is_none(command: &Argv) -> bool {
     command.is_empty()
 }
 
-/// CPU settings of one VM.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct CpuSettings {
     /// The minimum; `None` means one core.
     pub min: Option<Cores>,
     /// The maximum; `None` means the CPU in the VM's configuration.
     pub max: Option<Cores>,
-    /// The method.
     pub method: CpuMethod,
     /// Thresholds.
     #[serde(flatten)]
     pub rule: ResourceSettings,
 }
 
-/// Memory settings of one VM.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct MemorySettings {
     /// The minimum; `None` means a quarter of `memory`, but at least 1 GiB and at least the VM's own `balloon`.
     pub min: Option<Mib>,
     /// The maximum; `None` means the memory in the VM's configuration.
     pub max: Option<Mib>,
-    /// The method.
     pub method: MemoryMethod,
     /// Whether DIMMs are unplugged, too.
     pub unplug: bool,
@@ -400,7 +389,6 @@ pub enum FailoverFit {
     Ha,
     /// All VMs, so that each can be migrated.
     All,
-    /// None.
     Off,
 }
 

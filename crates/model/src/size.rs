@@ -14,27 +14,22 @@ use super::{Amount, Cores, Mib};
 pub struct Size(pub f64);
 
 impl Size {
-    /// Nothing.
     pub const ZERO: Self = Self(0.0);
     /// No limit.
     pub const INFINITE: Self = Self(f64::INFINITY);
 
-    /// The size as memory.
     pub fn to_mib(self) -> Mib {
         Mib::from_f64(self.0)
     }
 
-    /// The smaller size.
     pub fn min(self, other: Self) -> Self {
         Self(self.0.min(other.0))
     }
 
-    /// The larger size.
     pub fn max(self, other: Self) -> Self {
         Self(self.0.max(other.0))
     }
 
-    /// The size, limited to `least` … `most`.
     pub fn clamp(self, least: Self, most: Self) -> Self {
         Self(self.0.clamp(least.0, most.0))
     }

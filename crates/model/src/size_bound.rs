@@ -8,9 +8,7 @@ use crate::Amount;
 /// A floor or a cap on the size that the policy wants. In a list, a later one wins.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct SizeBound {
-    /// Whether the size is a floor or a cap.
     pub side: BoundSide,
-    /// The size.
     pub size: Amount,
     /// The rule that sets it.
     pub cause: BoundCause,
@@ -18,7 +16,6 @@ pub struct SizeBound {
     pub overrules: bool,
 }
 
-/// The direction in which a [`SizeBound`] limits a size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum BoundSide {

@@ -14,7 +14,6 @@ use crate::{
 /// The readings of one tick.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Snapshot {
-    /// The time of the readings.
     pub at: Moment,
     /// The node on which the agent runs.
     pub node: NodeName,
@@ -35,7 +34,6 @@ pub struct Snapshot {
     pub spent: BTreeMap<VmId, BudgetUse>,
 }
 
-/// The state of the cluster.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct ClusterView {
     /// Whether /etc/pve accepts writes. Unknown while it is not mounted or does not answer.
@@ -52,13 +50,11 @@ pub struct ClusterView {
 /// The resources of another node, for a failover.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct OtherNode {
-    /// The name of the node.
     pub name: NodeName,
     /// The number of logical CPUs.
     pub cpus: Cores,
     /// The memory that the node's kernel manages.
     pub memory_total: Mib,
-    /// The available memory.
     pub memory_available: Mib,
 }
 
@@ -67,7 +63,6 @@ pub struct OtherNode {
 pub struct Pause {
     /// The user, or the node if the user is unknown.
     pub by: String,
-    /// The time at which the pause began.
     pub since: Moment,
     /// The reason of the admin; may be empty.
     #[serde(default)]
@@ -78,7 +73,6 @@ pub struct Pause {
 }
 
 impl Pause {
-    /// A pause by `by`.
     pub fn new(by: &str, since: Moment, reason: &str, cluster: bool) -> Self {
         Self {
             by: super::sanitize(by, 64),
@@ -148,7 +142,6 @@ pub struct Unselected {
 pub enum Power {
     /// Its QEMU process runs on this node.
     Running,
-    /// Not running.
     Stopped,
     /// QEMU is there but the guest does not execute: `paused`, `io-error`, `inmigrate`, …
     Suspended(String),
@@ -159,7 +152,6 @@ pub enum Power {
 /// One guest: a VM, or a container.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct VmView {
-    /// The number of the guest.
     pub id: VmId,
     /// The name of the guest, sanitised.
     pub name: VmName,
@@ -189,16 +181,13 @@ pub struct VmView {
     /// The options as the admin configured them, without the agent's changes.
     #[serde(rename = "owner_settings")]
     pub configured_options: ConfiguredOptions,
-    /// The capabilities of the methods.
     pub can: Capabilities,
     /// The states of the methods.
     #[serde(rename = "levers")]
     pub methods: Vec<MethodState>,
     /// The methods that have a value of the agent, in the file or in the running guest.
     pub set_by_agent: Vec<Method>,
-    /// The CPU of the guest.
     pub cpu: CpuView,
-    /// The memory of the guest.
     pub memory: MemoryView,
     /// The last answers of the policy program by resource; empty without a program.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -223,7 +212,6 @@ impl VmView {
             .find(|state| state.method.includes(method))
     }
 
-    /// VM or container.
     pub fn kind(&self) -> GuestKind {
         match self.container {
             Some(_) => GuestKind::Lxc,
@@ -368,7 +356,6 @@ pub struct MemoryView {
     /// The most memory that QEMU gives the guest, including plugged DIMMs, but without virtio-mem.
     #[serde(rename = "ceiling")]
     pub total: Reading<Mib>,
-    /// The balloon.
     pub balloon: Balloon,
     /// The virtio-mem device, if the last answer of QEMU had one.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -397,7 +384,6 @@ pub struct MemoryView {
     pub pinned: bool,
     /// The plugged memory that the guest has not brought online; `None` until the guest has reported its memory since the last plug.
     pub offline: Option<Mib>,
-    /// The need of the guest.
     pub need: Reading<MemoryNeed>,
     /// A counter of the processes that the guest's OOM killer has ended; `None` if it is
     /// unknown. It includes the kills from before the agent's start.
@@ -439,7 +425,6 @@ impl MemoryView {
     }
 }
 
-/// The balloon of a guest.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Balloon {
     /// Whether the device exists (`balloon: 0` removes it).
@@ -459,7 +444,6 @@ pub struct Balloon {
     pub is_filled_at_boot: bool,
 }
 
-/// The memory need of a guest.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct MemoryNeed {
     /// The memory that the guest cannot give up: total − available. Page cache does not count.

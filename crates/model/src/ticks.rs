@@ -38,7 +38,6 @@ pub fn has_little_memory(available: Mib) -> bool {
 pub trait Runner {
     /// Whether a command such as `release` works on `vm`.
     fn is_reserved(&self, vm: VmId) -> bool;
-    /// Whether a change of `vm` is in progress.
     fn is_changing(&self, vm: VmId) -> bool;
     /// Starts `change` if a slot is free for it. Returns whether it has started.
     fn try_begin(&mut self, change: &Change, is_urgent: bool) -> bool;
@@ -144,7 +143,6 @@ impl SlotKind {
     /// so its slot is free again. An undisturbed change takes 1 to 1.5 s.
     pub const WAITS_AFTER: Duration = Duration::from_secs(10);
 
-    /// The number of slots of this kind.
     pub const fn count(self) -> usize {
         match self {
             Self::Ordinary => 3,
@@ -180,7 +178,6 @@ impl VirtualSlots {
         kinds.find(|kind| self.is_free(*kind))
     }
 
-    /// Whether a slot is free for a change.
     pub fn has_slot(&self, is_urgent: bool) -> bool {
         self.free_kind(is_urgent).is_some()
     }
@@ -192,7 +189,6 @@ impl VirtualSlots {
         kind.is_some()
     }
 
-    /// Frees the slot of `vm`.
     pub fn free(&mut self, vm: VmId) {
         self.held.retain(|(holder, ..)| *holder != vm);
     }
@@ -217,7 +213,6 @@ pub struct VirtualRunner {
 }
 
 impl VirtualRunner {
-    /// Whether a slot is free for a change.
     pub fn has_slot(&self, is_urgent: bool) -> bool {
         self.slots.has_slot(is_urgent)
     }

@@ -36,7 +36,6 @@ pub enum Topic {
     Command,
     /// The agent uses a new configuration.
     ConfigLoaded,
-    /// A configuration was rejected.
     ConfigRejected,
     /// A problem began.
     Degraded,
@@ -46,8 +45,6 @@ pub enum Topic {
     Daily,
     /// The summary of the last week for the whole cluster.
     Weekly,
-    /// The agent started.
     Started,
-    /// The agent stopped.
     Stopped,
 }

@@ -14,9 +14,7 @@ use super::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[schemars(rename = "Span_{T}")]
 pub struct Span<T> {
-    /// The smallest size.
     pub least: T,
-    /// The largest size.
     pub most: T,
 }
 
@@ -24,9 +22,7 @@ pub struct Span<T> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[schemars(rename = "AllowedLimits_{T}")]
 pub struct AllowedLimits<T> {
-    /// For the minimum.
     pub min: Option<Span<T>>,
-    /// For the maximum.
     pub max: Option<Span<T>>,
 }
 
@@ -62,9 +58,7 @@ impl Allow {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "RequestedLimits_{T}")]
 pub struct RequestedLimits<T> {
-    /// The minimum.
     pub min: Option<T>,
-    /// The maximum.
     pub max: Option<T>,
 }
 
@@ -168,7 +162,6 @@ impl UserLimits {
         }
     }
 
-    /// The limits that are valid at `now`.
     pub fn valid_at(&self, now: Moment) -> Self {
         Self {
             admin: self.admin,
@@ -181,7 +174,6 @@ impl UserLimits {
 }
 
 impl UserSettings {
-    /// The settings that are valid at `now`.
     pub fn valid_at(&self, now: Moment) -> Self {
         let mut valid = self.clone();
         valid.hints.retain(|hint| hint.until > now);

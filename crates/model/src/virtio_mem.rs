@@ -137,7 +137,6 @@ pub enum VirtioMemStep {
     Request {
         /// The request at the decision.
         from: Mib,
-        /// The new request.
         to: Mib,
     },
     /// Let the guest agent bring plugged memory online, now and for the rest of the boot.
@@ -160,7 +159,6 @@ pub enum PlugFault {
 /// A doubt that the guest uses the device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FailedPlug {
-    /// The reason.
     pub fault: PlugFault,
     /// Whether the fault has outlasted a real attempt, by more than a slow start of the guest agent explains.
     pub is_lasting: bool,

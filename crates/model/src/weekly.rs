@@ -55,9 +55,7 @@ pub struct Week {
 /// A node whose guests a summary lacks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MissingNode {
-    /// The node.
     pub node: NodeName,
-    /// The reason.
     pub why: NoFigures,
 }
 
@@ -65,7 +63,6 @@ pub struct MissingNode {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum NoFigures {
-    /// The node is offline.
     Offline,
     /// No agent runs on the node.
     NoAgent,
@@ -78,20 +75,15 @@ pub enum NoFigures {
 /// A guest in a summary.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WeekGuest {
-    /// The number of the guest.
     pub vmid: VmId,
-    /// VM or container.
     pub kind: GuestKind,
-    /// The name of the guest.
     pub name: VmName,
-    /// The node of the guest.
     pub node: NodeName,
 }
 
 /// A guest that is starved, or was so during the week at its present size.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StarvedGuest {
-    /// The guest.
     #[serde(flatten)]
     pub guest: WeekGuest,
     /// The resources that the guest lacks.
@@ -123,7 +115,6 @@ pub struct SpareMemory {
 /// A guest that `rightsize` would give less memory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OversizedGuest {
-    /// The guest.
     #[serde(flatten)]
     pub guest: WeekGuest,
     /// The configured size.
@@ -138,7 +129,6 @@ pub struct OversizedGuest {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Growths")]
 pub struct ScaleUps {
-    /// The number of scale-ups.
     pub count: usize,
     /// The guests that grew.
     pub vmids: BTreeSet<VmId>,
@@ -146,13 +136,10 @@ pub struct ScaleUps {
     pub most: Vec<GrownGuest>,
 }
 
-/// A guest that grew.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GrownGuest {
-    /// The guest.
     #[serde(flatten)]
     pub guest: WeekGuest,
-    /// The number of scale-ups.
     pub count: usize,
     /// The largest size of each resource that grew.
     pub up_to: Vec<Amount>,

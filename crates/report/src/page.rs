@@ -9,7 +9,6 @@ use vm_autoscale_model::report::{DaysOfData, GuestNeed, NeedReport, ResourceNeed
 /// The height of a chart in its own units. Each value is one unit wide.
 const HEIGHT: f64 = 100.0;
 
-/// The page.
 pub fn page(report: &NeedReport) -> Result<String, Error> {
     let totals = &report.totals;
     let failover = report.failover.as_ref().map(|failover| {

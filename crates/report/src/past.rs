@@ -29,7 +29,6 @@ pub(crate) struct Past {
     pub(crate) spans: Vec<NeedSpan>,
     /// The peaks before the spans, oldest first. An OOM kill is a peak at the size of that time.
     pub(crate) earlier: Vec<DailyPeak>,
-    /// The pressure events.
     pub(crate) pressure_events: Vec<PressureEvent>,
     /// The most memory outside of the spans: that of a container in the records, or that of a past too short to be judged.
     pub(crate) recorded_peak: Option<f64>,

@@ -45,7 +45,6 @@ pub struct Sampler {
 }
 
 impl Sampler {
-    /// A sampler for the node under `layout`.
     pub fn new(layout: Layout) -> Self {
         Self {
             layout,

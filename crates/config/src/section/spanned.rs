@@ -6,9 +6,7 @@ use crate::fault::Place;
 /// A value of the file with its place.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Spanned<T> {
-    /// The value.
     pub value: T,
-    /// The place.
     pub place: Place,
     /// The full path of the key: `profiles.default.cpu.max`.
     pub path: String,
@@ -17,10 +15,7 @@ pub struct Spanned<T> {
 /// A list of the file with the place of each item.
 pub type SpannedList<T> = Spanned<Vec<Spanned<T>>>;
 
-/// The content of a key that accepts a value or a section.
 pub enum ValueOrSection<'a, T> {
-    /// A value.
     Value(Spanned<T>),
-    /// A section.
     Section(Section<'a>),
 }

@@ -24,7 +24,6 @@ pub struct ClusterFacts {
     pub not_understood: Vec<String>,
     /// The node on which the HA manager runs.
     pub master: Option<NodeName>,
-    /// Whether high availability is disarmed.
     pub is_disarmed: bool,
     /// The votes that the nodes must have together for a quorum, beside those of a quorum device.
     pub needed_votes: u32,
@@ -44,16 +43,13 @@ pub enum Counted {
     HaGuests,
 }
 
-/// One node.
 #[derive(Debug, Clone, PartialEq)]
 pub struct NodeFacts {
-    /// The name of the node.
     pub name: NodeName,
     /// Whether the node is in the cluster now.
     pub online: bool,
     /// Whether the node is in maintenance, and gets no guests.
     pub in_maintenance: bool,
-    /// The votes of the node.
     pub votes: u32,
     /// The size; `None` if the node does not report it.
     pub size: Option<NodeSize>,
@@ -79,16 +75,12 @@ pub struct NodeSize {
 pub struct Usage {
     /// In cores. As the size of a guest, 0 means all CPUs of its node.
     pub cores: f64,
-    /// The memory.
     pub memory: Mib,
 }
 
-/// One guest.
 #[derive(Debug, Clone, PartialEq)]
 pub struct GuestFacts {
-    /// The number of the guest.
     pub id: VmId,
-    /// VM or container.
     pub kind: GuestKind,
     /// The node that has its configuration.
     pub node: NodeName,
@@ -184,7 +176,6 @@ pub enum Boot {
 /// The rules of high availability for one guest.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HaRules {
-    /// The state of the guest.
     pub state: HaState,
     /// The preferred nodes with their priorities.
     pub nodes: BTreeMap<NodeName, u32>,

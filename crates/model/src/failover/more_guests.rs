@@ -13,7 +13,6 @@ const KEPT_FREE: f64 = 0.1;
 /// The further guests of a typical size that fit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MoreGuests {
-    /// Their number.
     pub count: usize,
     /// The memory of each: the median of the recommended sizes.
     pub each_mib: Mib,
@@ -30,20 +29,15 @@ pub struct MoreGuests {
 /// The further guests that fit on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MoreOnNode {
-    /// The node.
     pub node: NodeName,
-    /// Their number.
     pub count: usize,
 }
 
-/// The memory of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeMemory {
-    /// The node.
     pub node: NodeName,
     /// The memory that its kernel manages.
     pub total: Mib,
-    /// The available memory.
     pub available: Mib,
 }
 

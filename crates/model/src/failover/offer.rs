@@ -62,7 +62,6 @@ impl OwnPeaks {
         }
     }
 
-    /// The highest peak.
     pub fn highest(&self) -> Option<Mib> {
         Some(self.0.first()?.1)
     }
@@ -71,7 +70,6 @@ impl OwnPeaks {
 /// The sizes of one guest that its configuration file does not tell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GuestOffer {
-    /// The number of the guest.
     pub vmid: VmId,
     /// The configured size, if the guest is managed.
     #[serde(default, skip_serializing_if = "Option::is_none")]

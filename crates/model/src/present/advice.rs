@@ -2,7 +2,6 @@
 
 use crate::{CommandOutcome, Event, EventKind, GuestKind, Outcome, Problem};
 
-/// The recommended action for an event.
 pub fn advice(event: &Event) -> String {
     let vm = event.vm.as_ref().map(|vm| vm.id.to_string());
     let vm = vm.as_deref().unwrap_or("VMID");

@@ -58,7 +58,6 @@ pub struct Resized {
 }
 
 impl Rightsized {
-    /// The change of `resource`.
     pub fn resource(&self, resource: Resource) -> Option<Resized> {
         match resource {
             Resource::Cpu => self.cpu,
@@ -91,7 +90,6 @@ impl ConfiguredOptions {
 }
 
 impl ResourceNeed {
-    /// Whether the guest is starved of this resource.
     pub fn is_starved(&self) -> bool {
         self.verdict == SizeVerdict::Starved
     }

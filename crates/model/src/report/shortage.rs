@@ -47,7 +47,6 @@ pub enum PressureKind {
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Sign")]
 pub struct PressureEvent {
-    /// The way in which the shortage showed.
     pub kind: PressureKind,
     /// The last time at which it showed.
     pub last: Moment,

@@ -26,7 +26,6 @@ pub struct Rate {
     pub up: Option<Percent>,
     /// The largest shrink.
     pub down: Option<Percent>,
-    /// The period.
     pub period: Duration,
 }
 

@@ -17,7 +17,6 @@ const SAME_SIZE: f64 = 1.1;
 /// The figures of one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeWeek {
-    /// The node.
     pub node: NodeName,
     /// The time of the figures.
     pub at: Moment,

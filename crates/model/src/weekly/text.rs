@@ -18,7 +18,6 @@ const MOST_ON_A_PHONE: usize = 3;
 /// One subject of a summary.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct WeekSection {
-    /// The heading.
     pub title: &'static str,
     /// Whether somebody should act.
     pub needs_attention: bool,
