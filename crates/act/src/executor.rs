@@ -41,12 +41,10 @@ pub use live::UpdatedFile;
 pub enum ExecutorUpdate {
     /// The configured options of a VM were stored for `release`, before its first change.
     BaselineStored {
-        /// The VM.
         vm: VmId,
         /// The configured options.
         baseline: Box<Baseline>,
     },
-    /// A change ended.
     Done(Box<ChangeResult>),
     /// A return of reclaimed memory ended.
     Returned(Box<ChangeResult>),
@@ -81,7 +79,6 @@ struct AttemptedChange<B> {
 }
 
 impl Executor {
-    /// An executor for the VMs of `node`.
     pub fn new(layout: Layout, node: NodeName, qm: Qm) -> Self {
         let files = Mounted::new(layout.clone());
         let setter = Setter::new(layout.clone(), node.clone(), GuestKind::Qemu, qm);
@@ -132,7 +129,6 @@ impl Executor {
         self.slots.free_slot(urgent)
     }
 
-    /// The number of used slots.
     pub fn slots_in_use(&self) -> Slots {
         self.slots.in_use()
     }

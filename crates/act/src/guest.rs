@@ -12,7 +12,6 @@ use vm_autoscale_pve::online_vcpus::OnlineVcpus;
 use vm_autoscale_pve::process::{QemuProcess, VcpuThread};
 use vm_autoscale_pve::qmp;
 
-/// The reaction of the guest to a scale-up.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum GuestReaction {
     /// The guest uses the new resources, or does not have to do anything.
@@ -173,7 +172,6 @@ fn reaction_to_dimm(
     })
 }
 
-/// One reading of the guest's memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct MemoryReading {
     /// All memory that QEMU has.

@@ -13,12 +13,10 @@ use super::setter::SetError;
 /// The largest rounding error of a CPU limit. Proxmox VE stores the CPU limit in whole percents.
 pub(super) const CPU_LIMIT_TOLERANCE: Cores = Cores::milli(21);
 
-/// The result of the command that made a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum CommandResult {
     /// The command reported success, which proves nothing.
     Returned,
-    /// The command reported an error.
     Failed(OutcomeCause),
     /// Proxmox VE declined the change, because the VM moved or is locked, or there is no quorum.
     Declined(OutcomeCause),

@@ -58,7 +58,6 @@ impl Executor {
         }
     }
 
-    /// Gives a released guest the usual score.
     pub(super) async fn restore_oom_score(&self, kind: GuestKind, vm: VmId) {
         lock(&self.oom_scores.0).remove(&vm);
         self.write_oom_score(kind, vm).await;

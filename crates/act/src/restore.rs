@@ -24,12 +24,10 @@ use vm_autoscale_pve::{VmConfig, pmxcfs};
 /// The time limit for reading settings back.
 const SETTLE: Duration = Duration::from_secs(5);
 
-/// The reason why steps of a release were not made.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum RestoreError {
     /// A command was not started, or Proxmox VE declined it because of a lock, an edit or the quorum.
     Blocked(OutcomeCause),
-    /// Commands failed, with these errors.
     Failed(String),
 }
 

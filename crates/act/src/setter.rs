@@ -23,13 +23,10 @@ use super::blocking::blocking;
 use super::floors::Floors;
 use super::guest_lock::{LOCK_TIMEOUT, lock_guest};
 
-/// The reason why options were not set completely.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SetError {
-    /// `qm set` was not started; with the reason.
     #[error("{0}")]
     NotStarted(OutcomeCause),
-    /// `qm` failed.
     #[error(transparent)]
     Command(#[from] CommandError),
 }

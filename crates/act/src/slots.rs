@@ -66,7 +66,6 @@ impl QmSlots {
         }
     }
 
-    /// The number of used slots.
     pub(super) fn in_use(&self) -> Slots {
         let taken = |kind: SlotKind| {
             kind.count()

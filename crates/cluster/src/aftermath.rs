@@ -33,9 +33,7 @@ pub struct Aftermath {
 /// What the caller knows about a guest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GuestState {
-    /// Whether the guest has opted in.
     pub is_managed: bool,
-    /// Whether the guest runs.
     pub runs: bool,
     /// See [`Preparation::next_start`].
     pub doubts_dimms: bool,

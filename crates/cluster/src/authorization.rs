@@ -23,7 +23,6 @@ pub struct Authorization {
     pub new_baseline: Option<Baseline>,
 }
 
-/// The result of storing an intent.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct IntentResult {
     /// The options that a person changed since the last comparison. They are part of the baseline now.
@@ -35,7 +34,6 @@ pub struct IntentResult {
 /// The reason for which a decided change is not made. This is not a failure: the situation changed after the decision.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
-    /// /etc/pve cannot be read or written.
     #[error(transparent)]
     Files(#[from] FilesError),
     /// The shared data of the VM are not usable.

@@ -24,11 +24,9 @@ const SETTLED: Duration = Duration::from_secs(15);
 /// An option that a person changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Edit {
-    /// The option.
     pub option: SizeOption,
     /// The previous value. If `vcpus` was not set, the number of all vCPUs.
     pub from: SizeValue,
-    /// The new value.
     pub to: SizeValue,
     /// Whether the size of the guest stays the same, because the new value only makes the previous size explicit.
     pub is_same_size: bool,

@@ -22,10 +22,8 @@ use super::notes;
 
 const DAY_MINUTES: i64 = 24 * 60;
 
-/// The shared data could not be read or written.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FactsError {
-    /// The shared files cannot be read or written.
     #[error(transparent)]
     Files(#[from] FilesError),
     /// The file is damaged. It is kept, because it can contain the only copy of a baseline.
@@ -34,9 +32,7 @@ pub enum FactsError {
          if the guest's current CPU and memory settings are the ones you want"
     )]
     Damaged {
-        /// The file.
         path: String,
-        /// The damage.
         why: String,
     },
     /// A later version of this program wrote it.
@@ -44,7 +40,6 @@ pub enum FactsError {
         "a later version wrote /etc/pve/{path}; the agent does not change the guest until this node is upgraded"
     )]
     Later {
-        /// The file.
         path: String,
     },
 }
@@ -54,12 +49,9 @@ pub enum FactsError {
 pub struct LastChange {
     /// The time, by the clock of the node that made the change.
     pub at: Moment,
-    /// The node.
     pub node: NodeName,
-    /// The method.
     #[serde(rename = "lever")]
     pub method: Method,
-    /// The value before the change.
     pub from: Amount,
     /// The value after the change, as read back.
     pub to: Amount,
@@ -157,7 +149,6 @@ impl VmFacts {
         Ok(facts)
     }
 
-    /// Reads the shared data of `vm`, if there are any.
     pub fn read(files: &impl SharedFiles, vm: VmId) -> Result<Option<Self>, FactsError> {
         let path = facts_path(vm);
         let Some(text) = files.read_settled(&path)? else {

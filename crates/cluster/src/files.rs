@@ -7,7 +7,6 @@ use serde::de::DeserializeOwned;
 
 use vm_autoscale_model::{Format, NodeName, VmId};
 
-/// The reason why a shared file could not be read or changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FilesError {
     /// The cluster has no quorum or lost it during the call (EACCES, EPERM; pve-cluster: dcdb.c:
@@ -17,7 +16,6 @@ pub enum FilesError {
     /// The cluster did not accept the message (EBUSY after ten seconds).
     #[error("the cluster file system is busy")]
     Busy,
-    /// /etc/pve is not mounted.
     #[error("{0}")]
     NotMounted(String),
     /// Any other error, as a sentence.
@@ -118,12 +116,10 @@ pub(super) const PAUSE: &str = "vm-autoscale/pause";
 /// The configuration of the cluster.
 pub const CONFIG: &str = "vm-autoscale/config.yaml";
 
-/// The path of the shared data of `vm`.
 pub fn facts_path(vm: VmId) -> String {
     format!("{VMS}/{vm}.json")
 }
 
-/// The path of the report of `node`.
 pub fn report_path(node: &NodeName) -> String {
     format!("{NODES}/{node}.json")
 }

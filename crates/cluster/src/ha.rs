@@ -15,7 +15,6 @@ pub struct HaStatus {
     states: Result<BTreeMap<VmId, String>, HaStatusError>,
 }
 
-/// The reason why the status of the HA manager is not readable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct HaStatusError(String);
 

@@ -78,7 +78,6 @@ pub(super) struct Clock {
     pub(super) now: Moment,
 }
 
-/// The result of a clean-up.
 #[derive(Debug, Default)]
 pub(super) struct CleanUpResult {
     /// The VMs whose shared data were removed.

@@ -46,7 +46,6 @@ impl Lock {
         Ok(false)
     }
 
-    /// Whether the lock is held at `at`.
     pub fn is_held(&self, at: Duration) -> bool {
         self.until.is_some_and(|until| at < until)
     }

@@ -80,7 +80,6 @@ impl Member {
         }
     }
 
-    /// The node of the agent.
     pub fn node(&self) -> &NodeName {
         &self.node
     }

@@ -25,7 +25,6 @@ pub struct Mounted {
 }
 
 impl Mounted {
-    /// The shared files of `layout`.
     pub fn new(layout: Layout) -> Self {
         Self {
             layout,

@@ -21,7 +21,6 @@ use super::report::AgentReport;
 /// The cluster, as seen by one node.
 #[derive(Debug, Clone, PartialEq, Serialize, schemars::JsonSchema)]
 pub struct Overview {
-    /// The time.
     pub at: Moment,
     /// Whether the node has quorum. Without it, the other data are from the time before the node was cut off.
     pub quorate: bool,
@@ -33,23 +32,18 @@ pub struct Overview {
     pub vms: Vec<VmOverview>,
 }
 
-/// One node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, schemars::JsonSchema)]
 pub struct NodeOverview {
-    /// Its name.
     pub node: NodeName,
     /// Whether the node is reachable for pmxcfs.
     pub online: bool,
     /// The last report of the agent.
     pub agent: Option<AgentReport>,
-    /// The problems.
     pub attention: Vec<ClusterWarning>,
 }
 
-/// One VM.
 #[derive(Debug, Clone, PartialEq, Serialize, schemars::JsonSchema)]
 pub struct VmOverview {
-    /// Its number.
     pub vmid: VmId,
     /// VM or container; `None` if it no longer exists.
     pub kind: Option<GuestKind>,
@@ -59,7 +53,6 @@ pub struct VmOverview {
     pub owner: Option<NodeName>,
     /// The last change that took effect, of either resource.
     pub changed: Option<LastChange>,
-    /// The problems.
     pub attention: Vec<ClusterWarning>,
 }
 

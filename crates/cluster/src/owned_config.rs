@@ -41,13 +41,9 @@ pub fn rightsized(
 /// A guest's configuration, with its configured sizes.
 #[derive(Debug, Clone)]
 pub struct OwnedConfig {
-    /// The node that has the guest.
     pub node: NodeName,
-    /// The guest.
     pub vm: VmId,
-    /// The time of the reading.
     pub at: Moment,
-    /// The text of the file.
     pub text: String,
     /// The present configuration.
     pub config: VmConfig,
@@ -55,7 +51,6 @@ pub struct OwnedConfig {
     pub configured: ConfiguredOptions,
     /// The record of these sizes; `None` if no agent has changed the guest.
     pub baseline: Option<Baseline>,
-    /// The lines of the file.
     pub lines: ConfigLines,
     /// See [`GuestFile::noted`].
     noted: ConfiguredOptions,
@@ -64,7 +59,6 @@ pub struct OwnedConfig {
 }
 
 impl OwnedConfig {
-    /// Reads the guest `vm` of `node`.
     pub fn read(files: &impl SharedFiles, node: &NodeName, vm: VmId) -> Result<Self, Denied> {
         let text = read_config_text(files, node, vm)?;
         let facts = VmFacts::find(files, node, vm, &text)?;

@@ -23,7 +23,6 @@ pub fn for_cluster(files: &impl SharedFiles) -> Result<Option<Pause>, FilesError
     }))
 }
 
-/// Pauses the whole cluster.
 pub fn pause_cluster(files: &impl SharedFiles, pause: &Pause) -> Result<(), FilesError> {
     check_format(files, PAUSE, Format::Pause)?;
     files.replace(PAUSE, &(pause.encode()? + "\n"))

@@ -12,12 +12,9 @@ use vm_autoscale_model::{Actor, DecodeError, Format, Moment, NodeName, Stored, V
 
 use super::files::{FilesError, SHARED, SharedFiles, check_format, config_path, container_path};
 
-/// A request to release a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseRequest {
-    /// The user that made the request.
     pub by: Actor,
-    /// The time of the request.
     pub since: Moment,
     /// Whether the VM also gets memory back that its node does not have.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -40,7 +37,6 @@ pub(super) fn managed_path(vm: VmId) -> String {
     format!("{MANAGED}/{vm}.json")
 }
 
-/// Notes that `manage` has opted `vm` in `at` this time.
 pub fn note_managed(files: &impl SharedFiles, vm: VmId, at: Moment) -> Result<(), FilesError> {
     let text = serde_json::to_string(&LastManage { at })? + "\n";
     files.replace(&managed_path(vm), &text)

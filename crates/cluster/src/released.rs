@@ -15,7 +15,6 @@ pub fn released_path(vm: VmId) -> String {
     format!("{RELEASED}/{vm}.json")
 }
 
-/// Sets or removes the mark of `vm`.
 pub fn mark_released(
     files: &impl SharedFiles,
     vm: VmId,

@@ -27,7 +27,6 @@ const PROBLEMS_MAX: usize = 20;
 /// The longest problem in a report, in characters.
 const PROBLEM_MAX: usize = 300;
 
-/// The report of an agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct AgentReport {
     version: u32,
@@ -35,7 +34,6 @@ pub struct AgentReport {
     pub agent: String,
     /// Whether the agent runs; false after it was stopped.
     pub running: bool,
-    /// The time at which the agent started.
     pub started: Moment,
     /// The time of the report, by the agent's clock.
     pub written: Moment,
@@ -95,7 +93,6 @@ fn if_readable<'de, D: serde::Deserializer<'de>>(
 /// A problem of a node or of one of its guests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct ReportedProblem {
-    /// The guest, if the problem concerns one.
     pub vm: Option<VmId>,
     /// The name of the problem.
     pub what: String,
@@ -106,7 +103,6 @@ pub struct ReportedProblem {
 /// The resource use of one guest on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct GuestSpent {
-    /// The number of the guest.
     pub vmid: VmId,
     /// The UUID of the guest, which distinguishes it from a later one with the same number; `None` if it has none.
     pub uuid: Option<String>,
@@ -121,19 +117,15 @@ pub struct GuestSpent {
 /// All managed guests of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Load {
-    /// The number of guests.
     pub guests: usize,
     /// One sum for each resource, over the guests whose need and allocation are known. No sum if there is no such
     /// guest.
     pub sums: Vec<LoadSum>,
 }
 
-/// The sum of one resource.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct LoadSum {
-    /// The need.
     pub need: Amount,
-    /// The allocation.
     pub allocation: Amount,
 }
 

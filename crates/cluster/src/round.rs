@@ -18,16 +18,13 @@ use super::report::AgentReport;
 /// A change that took effect, and the learned state after it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct AppliedChange {
-    /// The change.
     pub done: ChangeResult,
-    /// The learned state.
     pub learned: Option<LearnedState>,
 }
 
 /// The input of a round.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Round {
-    /// The present time.
     pub now: Moment,
     /// The time since the process started.
     pub at: Duration,
@@ -37,14 +34,12 @@ pub struct Round {
     pub vms: BTreeMap<VmId, VmPresence>,
     /// The changes since the last round.
     pub notes: Vec<AppliedChange>,
-    /// The report of the agent.
     pub report: AgentReport,
 }
 
 /// A VM that this agent can change from now on.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Arrival {
-    /// The VM.
     pub vm: VmId,
     /// The previous owner; this node after a restart of the agent.
     pub from: NodeName,
@@ -57,7 +52,6 @@ pub struct Arrival {
 /// The result of a round.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct View {
-    /// The pause, if there is one.
     pub pause: Option<Pause>,
     /// VMs of this node that must not be changed, with the reason.
     pub holds: BTreeMap<VmId, Hold>,
@@ -76,7 +70,6 @@ pub struct View {
     pub left_pending: Vec<VmId>,
     /// Requests to release VMs of this node.
     pub release_requests: Vec<(VmId, ReleaseRequest)>,
-    /// The state of high availability.
     pub ha: HaStatus,
     /// VMs that have come to this node.
     pub arrivals: Vec<Arrival>,

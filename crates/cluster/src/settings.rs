@@ -22,14 +22,12 @@ use super::mounted::Mounted;
 pub enum SharedSettings {
     /// The text; `None` if there is no file.
     Text(Option<String>),
-    /// The file cannot be read, with the reason.
     Unread(String),
 }
 
 /// The settings that are active on a node, and why newer ones are not.
 #[derive(Debug)]
 pub struct ActiveSettings<N> {
-    /// The settings.
     pub loaded: ValidConfig<N>,
     /// The reason why the present file is not active, if so.
     pub rejected: Option<LoadError>,

@@ -12,7 +12,6 @@ use vm_autoscale_model::{
 /// The readings of /etc/pve, the node and its guests, before the findings of the cluster are added.
 #[derive(Debug)]
 pub struct Readings {
-    /// The time of the readings.
     pub at: Moment,
     /// The node on which the agent runs.
     pub node: NodeName,
@@ -20,7 +19,6 @@ pub struct Readings {
     pub quorate: Reading<bool>,
     /// See [`ClusterView::others`].
     pub others: Reading<Vec<OtherNode>>,
-    /// The node's own CPU and memory.
     pub host: HostView,
     /// The guests that the configuration selects, on all nodes, without holds.
     pub vms: BTreeMap<VmId, VmView>,

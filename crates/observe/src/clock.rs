@@ -53,7 +53,6 @@ impl OwnClock {
         Duration::from_millis(self.ahead.saturating_sub(before).try_into().unwrap_or(0))
     }
 
-    /// Reads both clocks.
     pub(super) fn now(&mut self) -> TimePoint {
         let at = self.began.elapsed();
         self.now_at(at, clock::now())

@@ -48,7 +48,6 @@ impl HostSize {
     }
 }
 
-/// The result of one reading of a container.
 #[derive(Debug)]
 pub(super) enum ContainerReading {
     /// Between two decisions: the container has enough memory, or its memory is unknown.

@@ -51,7 +51,6 @@ pub(super) struct Listing {
     pub(super) quorate: Result<bool, String>,
     /// All guests of the cluster. An error says why they are unknown.
     pub(super) vms: Result<Arc<BTreeMap<VmId, GuestEntry>>, String>,
-    /// The pools and registered tags.
     pub(super) datacenter: Datacenter,
     /// The memory usage of this node that auto-ballooning aims at.
     pub(super) ballooning_target: Percent,
@@ -63,7 +62,6 @@ pub(super) struct Listing {
 #[derive(Debug, Clone)]
 pub(super) struct GuestEntry {
     pub(super) owner: NodeName,
-    /// VM or container.
     pub(super) kind: GuestKind,
     /// The configuration. An error says why it could not be read.
     pub(super) config: Result<Arc<VmConfig>, String>,

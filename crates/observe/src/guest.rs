@@ -136,14 +136,12 @@ pub type GivenMemory = (Mib, Option<MemorySize>);
 /// The pressure events between two statistics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct VmPressure {
-    /// Whether the guest is under memory pressure.
     pub(super) pressure: bool,
     /// Whether the kernel killed a program because the whole guest had no memory left.
     pub(super) out_of_memory: bool,
 }
 
 impl StatsTracker {
-    /// A tracker for a guest with this `system`.
     pub fn new(system: GuestSystem) -> Self {
         Self {
             system,
@@ -151,7 +149,6 @@ impl StatsTracker {
         }
     }
 
-    /// The operating system of the guest.
     pub(super) fn system(&self) -> GuestSystem {
         self.system
     }

@@ -32,19 +32,15 @@ const PAUSE: Duration = Duration::from_millis(200);
 pub const AUTO_BALLOONING: &str =
     "Proxmox VE also changes the balloon (shares is not 0), until the agent changes it";
 
-/// The result of an inspection.
 #[derive(Debug, Clone, Serialize, schemars::JsonSchema)]
 pub struct Inspection {
     /// The number of the guest. The output contains it already.
     #[serde(skip)]
     pub vmid: VmId,
-    /// VM or container.
     pub kind: GuestKind,
-    /// The name of the guest.
     pub name: VmName,
     /// Whether the guest runs on this node.
     pub running: bool,
-    /// The capabilities of the methods.
     #[serde(flatten)]
     pub can: Capabilities,
     /// The settings that give the methods more range after a power cycle. The guest starts with each of them. Settings
@@ -60,7 +56,6 @@ pub struct Inspection {
     pub balloon: Option<Mib>,
     /// Remarks about the guest, as sentences.
     pub hints: Vec<String>,
-    /// The configuration of the guest.
     #[serde(skip)]
     pub config: VmConfig,
     /// The readings of a VM from which all this follows.
@@ -142,9 +137,7 @@ fn check_readable(vm: VmId, config: &VmConfig) -> Result<(), String> {
 /// What the kernel reports about a container.
 #[derive(Debug, Clone)]
 pub struct ContainerReadings {
-    /// Whether the container runs.
     pub power: Power,
-    /// The capabilities of the methods.
     pub can: Capabilities,
     /// The memory that it needs; `None` if it does not run. An error says why this is unknown.
     pub need: Result<Option<Mib>, String>,
@@ -155,7 +148,6 @@ pub struct ContainerReadings {
 }
 
 impl ContainerReadings {
-    /// Reads the container `vm`, which has this `config`.
     pub async fn read(layout: &Layout, vm: VmId, config: &VmConfig) -> Result<Self, String> {
         check_readable(vm, config)?;
         let config = config.clone();
@@ -185,7 +177,6 @@ impl ContainerReadings {
 /// What the process and the monitor of a VM report.
 #[derive(Debug, Clone)]
 pub struct VmReadings {
-    /// The time of the readings.
     pub at: Moment,
     /// The answers of QEMU's monitor, or the reason why there are none. `None` if the VM does not run.
     pub answers: Option<Result<Answers, String>>,
@@ -219,7 +210,6 @@ pub async fn moved_balloon(layout: &Layout, vm: VmId, config: &VmConfig) -> Opti
 }
 
 impl VmReadings {
-    /// Reads the VM `vm`, which has this `config`.
     pub async fn read(layout: &Layout, vm: VmId, config: &VmConfig) -> Result<Self, String> {
         check_readable(vm, config)?;
 

@@ -23,7 +23,6 @@ pub(super) struct Undelivered {
     containers: BTreeMap<VmId, ContainerReports>,
 }
 
-/// The reports of one container.
 #[derive(Debug, Default)]
 struct ContainerReports {
     waiting: Option<ContainerReport>,
@@ -42,7 +41,6 @@ impl Undelivered {
         self.changed.contains_key(&vm)
     }
 
-    /// Forgets the guests for which `is_managed` is false.
     pub(super) fn retain(&mut self, is_managed: impl Fn(&VmId) -> bool) {
         self.changed.retain(|vm, _| is_managed(vm));
         self.numbers.retain(|vm, _| is_managed(vm));

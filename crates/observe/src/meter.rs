@@ -62,7 +62,6 @@ impl Default for CpuMeter {
 }
 
 impl CpuMeter {
-    /// Adds a sample.
     pub(super) fn sample(&mut self, at: Duration, now: CpuStat) {
         let Some((then, before)) = self.last else {
             self.restart(at, now);

@@ -83,7 +83,6 @@ pub(super) struct Monitors {
 #[derive(Debug, Clone, Copy)]
 struct QueryState {
     at: Instant,
-    /// Whether the query is still running.
     is_running: bool,
     is_visit: bool,
     /// The number of consecutive queries without an answer.
@@ -200,7 +199,6 @@ impl Monitors {
         }
     }
 
-    /// Removes the VMs for which `runs` is false.
     pub(super) fn retain_vms(&mut self, runs: impl Fn(VmId) -> bool) {
         self.queries
             .retain(|vm, query| query.is_running || runs(*vm));

@@ -199,7 +199,6 @@ impl Observer {
         self.datacenter.released()
     }
 
-    /// The guest in the form that events use.
     pub fn vm_ref(&self, id: VmId) -> VmRef {
         let config = self.listed.get(&id).and_then(GuestEntry::last_config);
         VmRef {

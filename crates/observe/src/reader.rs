@@ -79,7 +79,6 @@ pub(super) struct CpuTime {
     pub(super) stat: Result<CpuStat, String>,
 }
 
-/// The result of a [`Reader`].
 #[derive(Debug)]
 pub(super) enum ReaderResult {
     /// The start of the reading, its depth and its numbers.
@@ -245,7 +244,6 @@ impl ThreadList {
     }
 }
 
-/// The identity of the file at `path`, if it exists.
 pub(super) fn file_id(path: &Path) -> Option<FileId> {
     let file = fs::metadata(path).ok()?;
     Some((file.ino(), file.mtime(), file.mtime_nsec()))

@@ -28,11 +28,8 @@ const AT_A_TIME: usize = 8;
 /// A guest of this node.
 #[derive(Debug, Clone)]
 pub struct LocalGuest {
-    /// The number of the guest.
     pub id: VmId,
-    /// VM or container.
     pub kind: GuestKind,
-    /// The configuration, or the reason why it cannot be read.
     pub config: Result<Arc<VmConfig>, String>,
 }
 
@@ -60,9 +57,7 @@ impl LocalGuest {
 /// The present state of a guest.
 #[derive(Debug, Clone)]
 pub struct GuestReading {
-    /// The guest.
     pub guest: LocalGuest,
-    /// Whether the guest runs.
     pub power: Power,
     /// The CPU that the guest has.
     pub cores: Option<Cores>,

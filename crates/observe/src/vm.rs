@@ -89,7 +89,6 @@ pub(super) enum PollingState {
 pub(super) struct NodeFacts<'a> {
     /// The directory in which the kernel describes NUMA nodes and huge pages.
     pub(super) sys: &'a Path,
-    /// The node's limits of DIMMs.
     pub(super) dimm_limits: DimmLimits,
     /// Logical CPUs of the node.
     pub(super) host_cpus: u32,
@@ -216,7 +215,6 @@ impl VmTracker {
             .cloned()
     }
 
-    /// Stores the answers of QEMU.
     pub(super) fn answered(&mut self, point: TimePoint, answers: Result<Answers, String>) {
         let answers = answers.map(|mut answers| {
             self.cache_misses
@@ -299,7 +297,6 @@ impl VmTracker {
         self.answers = None;
     }
 
-    /// Creates the view of the VM.
     pub(super) fn view(
         &mut self,
         point: TimePoint,

@@ -117,7 +117,6 @@ where
         Results { prompt, late }
     }
 
-    /// The number of hanging items.
     pub(super) fn hanging_count(&self) -> usize {
         self.busy.len()
     }

@@ -16,7 +16,6 @@ pub struct Inputs<'a, F> {
     pub files: &'a F,
     /// The guest, as it is in these files.
     pub guest: &'a OwnedConfig,
-    /// The agent's settings.
     pub settings: &'a Settings,
     /// The pools and registered tags.
     pub datacenter: Result<Datacenter, String>,
@@ -40,11 +39,8 @@ pub struct CommandReadings {
 /// One of the [`CommandReadings`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Needed {
-    /// [`CommandReadings::vm`].
     Vm,
-    /// [`CommandReadings::container`].
     Container,
-    /// [`CommandReadings::memory`].
     Memory,
 }
 

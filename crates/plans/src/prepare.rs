@@ -18,9 +18,7 @@ use crate::{FileEdit, GuestCommand, Inputs, Plan, Refusal, Step, StepResult, cei
 /// What the caller asks of `prepare`.
 #[derive(Debug, Clone, Copy)]
 pub struct PrepareOrder {
-    /// The guest.
     pub vm: VmId,
-    /// Whether to add `deflate-on-oom`.
     pub deflate_on_oom: bool,
     /// Whether to leave out the methods that no limit asks for.
     pub only_needed: bool,
@@ -55,7 +53,6 @@ enum Phase {
     ReadBack,
 }
 
-/// The command `prepare`.
 #[derive(Debug, Clone)]
 pub struct Prepare {
     order: PrepareOrder,

@@ -29,7 +29,6 @@ enum Phase {
     CleanUp,
 }
 
-/// The command `release`.
 #[derive(Debug, Clone)]
 pub struct Release {
     by: Actor,

@@ -52,7 +52,6 @@ pub struct StepResult {
     pub commands: Vec<String>,
     /// The values that are not restored.
     pub warnings: Vec<ReleaseWarning>,
-    /// The repairs that were made.
     pub repairs: Vec<Repair>,
     /// The options of an undone preparation.
     pub undone: Option<Undone>,
@@ -90,7 +89,6 @@ pub enum FileEdit {
     },
     /// See [`OwnedConfig::repair`].
     Repair {
-        /// The node of the VM.
         node: StartNode,
         /// Whether the guest may not bring its DIMMs online at boot.
         doubts_dimms: bool,

@@ -61,7 +61,6 @@ impl Awaited {
         });
     }
 
-    /// Forgets the value of the option `name`.
     pub(crate) fn forget(&mut self, name: &str) {
         self.values.remove(name);
     }

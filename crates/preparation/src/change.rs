@@ -93,7 +93,6 @@ pub struct Applied {
 }
 
 impl Change {
-    /// Stores that the VM is prepared for `ranges`.
     #[must_use]
     pub fn for_ranges(mut self, ranges: Ranges) -> Self {
         self.prepared_for.extend(ranges.keys());

@@ -16,7 +16,6 @@ use vm_autoscale_pve::{Advice, Hotplug, VmConfig};
 pub struct SizeEdit {
     /// The size for which the VM was prepared.
     pub from: Amount,
-    /// The new size.
     pub to: Amount,
     /// The configuration that the VM would have at its next start with this size, and without a preparation of the resource.
     pub config: VmConfig,

@@ -86,9 +86,7 @@ pub(crate) fn with_settings(values: &Values, settings: &[Setting]) -> Values {
 /// The file of a guest, and what the baseline says about it.
 #[derive(Debug, Clone, Copy)]
 pub struct GuestFile<'a> {
-    /// The parsed file.
     pub config: &'a VmConfig,
-    /// Its lines.
     pub lines: &'a ConfigLines,
     /// The active options without the agent's scaling.
     pub configured: ConfiguredOptions,

@@ -23,7 +23,6 @@ const DEFLATES: &str = "deflate-on-oom";
 /// The options beside the sizes that `prepare` sets.
 const FEATURES: [&str; 2] = ["hotplug", "numa"];
 
-/// The content of the line.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Line {
     pub(crate) editions: BTreeMap<Resource, Vec<Edition>>,

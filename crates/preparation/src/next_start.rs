@@ -17,15 +17,12 @@ use vm_autoscale_pve::{Hotplug, StartNode, VmConfig, start_rules, virtio_mem};
 /// What the check depends on beside the files.
 #[derive(Debug, Clone, Copy)]
 pub struct Circumstances {
-    /// The node of the VM.
     pub node: StartNode,
-    /// Whether the VM runs.
     pub runs: bool,
     /// Whether the guest may not bring its DIMMs online at boot. That is assumed anyway while its memory hotplug is pending.
     pub doubts_dimms: bool,
 }
 
-/// The result of the check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NextStart {
     /// The values that this program has to correct.

@@ -166,11 +166,8 @@ pub(crate) struct Written {
 /// The limits for which a resource was prepared. With `prepare: true`, the agent restores what a tool takes away.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PreparedRange {
-    /// The minimum, if one was set.
     pub min: Option<Amount>,
-    /// The maximum, if one was set.
     pub max: Option<Amount>,
-    /// The method that the preparation was for.
     pub method: Method,
     /// Whether an obstacle, such as a silent balloon driver, prevented all growth.
     pub was_blocked: bool,

@@ -12,14 +12,12 @@ use vm_autoscale_pve::{Methods, StartNodes, TargetSize};
 /// The requested change of one resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Resize {
-    /// Give the guest this size.
     To(Amount),
     /// Bring back the size from before the last change.
     Undo(Resource),
 }
 
 impl Resize {
-    /// The resource.
     pub fn resource(self) -> Resource {
         match self {
             Self::To(size) => size.resource(),
@@ -44,7 +42,6 @@ pub struct ResizeLimits {
 pub struct ResizePlan {
     /// The configured size at the next start, without this change.
     pub from: Amount,
-    /// The new size.
     pub to: Amount,
     /// Whether a running VM gets the new size only with a power cycle.
     pub is_pending: bool,
@@ -55,7 +52,6 @@ pub struct ResizePlan {
 /// The answer to a [`Resize`].
 #[derive(Debug, Clone)]
 pub enum ResizeOutcome {
-    /// The guest has the size already.
     Unchanged,
     /// The guest keeps its size, for this reason.
     LeftOut(String),

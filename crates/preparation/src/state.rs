@@ -112,7 +112,6 @@ pub(crate) enum Origin {
     Restored,
 }
 
-/// The result of the classification.
 #[derive(Debug, Clone)]
 pub(crate) struct Classified {
     pub(crate) state: State,

@@ -30,7 +30,6 @@ use vm_autoscale_model::{
 /// The nodes on which a VM may start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StartNodes {
-    /// This node.
     pub here: StartNode,
     /// The other nodes on which high availability may start the VM, by name; empty if it starts on this node only.
     pub others: Vec<(String, StartNode)>,
@@ -120,13 +119,10 @@ fn on_node(obstacle: Obstacle, name: Option<&str>) -> Obstacle {
     }
 }
 
-/// One advised option.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, schemars::JsonSchema)]
 pub struct AdvisedOption {
-    /// The option and its value.
     #[serde(flatten)]
     pub setting: Setting,
-    /// The purpose of the option.
     pub why: String,
 }
 
@@ -173,7 +169,6 @@ impl Advice {
         self.lines.iter().map(|line| line.setting.clone()).collect()
     }
 
-    /// `config` with the advised options.
     pub fn applied_to(&self, config: &VmConfig) -> VmConfig {
         let settings = Vec::from_iter(self.lines.iter().map(|line| &line.setting));
         let mut config = virtio_mem::without_ceiling(config, self.plain_memory).with(&settings);
@@ -211,17 +206,13 @@ impl Advice {
 /// The methods for which advice is wanted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Methods {
-    /// vCPUs.
     pub vcpus: bool,
     /// More cores, behind a CPU limit.
     pub cpu_limit: bool,
-    /// DIMMs.
     pub dimms: bool,
-    /// The balloon device.
     pub balloon: bool,
     /// Memory above the balloon. With it, DIMMs count only in a VM that has memory hotplug already.
     pub ceiling: bool,
-    /// A virtio-mem device.
     pub virtio_mem: VirtioMemUse,
     /// The options without the ceiling that a required device replaces, if `prepare` has given the VM one.
     pub plain_memory: Option<PlainMemory>,
@@ -251,7 +242,6 @@ impl Methods {
         }
     }
 
-    /// No method.
     pub const NONE: Self = Self {
         vcpus: false,
         cpu_limit: false,
@@ -261,17 +251,14 @@ impl Methods {
         virtio_mem: VirtioMemUse::Ignored,
         plain_memory: None,
     };
-    /// Only vCPUs.
     pub(super) const VCPUS: Self = Self {
         vcpus: true,
         ..Self::NONE
     };
-    /// Only DIMMs.
     pub(super) const DIMMS: Self = Self {
         dimms: true,
         ..Self::NONE
     };
-    /// Only the balloon.
     pub(super) const BALLOON: Self = Self {
         balloon: true,
         ..Self::NONE

@@ -30,18 +30,14 @@ pub struct Running<'a> {
     pub answers: Result<&'a Answers, &'a str>,
     /// The number of vCPUs in QEMU, if known.
     pub vcpus: Option<u32>,
-    /// The current time.
     pub now: Moment,
-    /// The node's limits of DIMMs.
     pub dimm_limits: DimmLimits,
 }
 
 /// The largest size that the VM should be able to reach. The advised options depend on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TargetSize {
-    /// CPU.
     pub cpu: Cores,
-    /// Memory.
     pub memory: Mib,
     /// The number of logical CPUs of the node. Proxmox VE starts no VM with more vCPUs.
     pub host_cpus: u32,

@@ -24,7 +24,6 @@ pub struct Cgroup {
 /// The counters in `cpu.stat`, since the scope was created at the VM's start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CpuStat {
-    /// The used CPU time.
     pub usage: Duration,
     /// The number of quota periods in which the VM had work to run; 0 without a quota.
     pub periods: u64,
@@ -86,7 +85,6 @@ impl MemoryUse {
 }
 
 impl Cgroup {
-    /// The control group at `path`.
     pub(super) fn from_path(path: PathBuf) -> Self {
         Self {
             path,
@@ -119,7 +117,6 @@ impl Cgroup {
         self.read(name, "a number of bytes", |text| text.trim().parse().ok())
     }
 
-    /// Reads CPU time and throttling.
     pub fn cpu_stat(&self) -> Result<CpuStat, ReadError> {
         self.read("cpu.stat", "usage_usec", CpuStat::parse)
     }

@@ -20,7 +20,6 @@ use tokio::time::{Instant, sleep, timeout};
 /// The size limit of the stored stdout. `/cluster/resources` has about 400 bytes per guest, so 10,000 guests fit.
 const STDOUT_MAX: usize = 4 << 20;
 
-/// The size limit of the stored stderr.
 const STDERR_MAX: usize = 64 << 10;
 
 /// The time that a process group has to end after SIGTERM, and again after SIGKILL. After that it is left running: a
@@ -31,33 +30,26 @@ const GRACE: Duration = Duration::from_secs(2);
 /// open.
 const DRAIN_WITHIN: Duration = Duration::from_millis(200);
 
-/// The way in which a command ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Termination {
-    /// The command exited with this code.
     Exited(i32),
     /// Another process ended the command with this signal.
     Signalled(i32),
     /// The command did not end within its timeout, and its process group was killed. Its effects are unknown.
     TimedOut,
-    /// The command could not be started, for this reason.
     SpawnFailed(String),
     /// The command was started, but the kernel did not return its exit status. Its effects are unknown.
     WaitFailed(String),
 }
 
-/// The result of a command that has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommandOutput {
-    /// The program and its arguments.
     pub argv: Vec<String>,
-    /// The way in which the command ended.
     pub ended: Termination,
     /// The stdout of the command, at most 4 MiB.
     pub stdout: String,
     /// The stderr of the command, at most 64 KiB.
     pub stderr: String,
-    /// The time from start to end.
     pub elapsed: Duration,
 }
 

@@ -43,26 +43,19 @@ const PROBLEMS_MAX: usize = 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, EnumString, Display)]
 #[strum(serialize_all = "lowercase")]
 pub enum Hotplug {
-    /// Network cards.
     Network,
-    /// Disks.
     Disk,
-    /// vCPUs.
     Cpu,
     /// DIMMs.
     Memory,
-    /// USB devices.
     Usb,
-    /// The cloud-init drive.
     CloudInit,
 }
 
 /// The page size that backs a VM's memory (`hugepages`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hugepages {
-    /// Any size.
     Any,
-    /// 2 MiB pages.
     Mib2,
     /// 1 GiB pages; DIMMs then start at 1 GiB.
     Gib1,
@@ -76,7 +69,6 @@ pub enum AddressBits {
     Common,
     /// As many as the node has.
     Host,
-    /// This number.
     Exactly(u32),
 }
 
@@ -93,7 +85,6 @@ pub struct VmConfig {
     pub vcpus: Option<u32>,
     /// The CPU limit; `None` means no limit.
     pub cpulimit: Option<Cores>,
-    /// The memory.
     pub memory: Mib,
     /// `balloon`, if set. 0 means that the VM has no balloon device.
     pub balloon: Option<Mib>,
@@ -109,7 +100,6 @@ pub struct VmConfig {
     pub hugepages: Option<Hugepages>,
     /// The type of the guest system in Proxmox VE; `other` if not set.
     pub ostype: String,
-    /// The machine type, if set.
     pub machine: Option<String>,
     /// The architecture (`arch`); `None` means that of the node.
     pub arch: Option<String>,
@@ -124,7 +114,6 @@ pub struct VmConfig {
     pub virtio_mem: Option<Device>,
     /// Whether the VM runs without KVM (`kvm: 0`).
     pub is_emulated: bool,
-    /// The CPU model, if set.
     pub cpu_model: Option<String>,
     /// Whether the CPU model is defined by the admin (`custom-…`). Its properties are in another file.
     pub custom_cpu: bool,
@@ -146,7 +135,6 @@ pub struct VmConfig {
     pub keeps_memory: bool,
     /// The value that `args` give to the balloon's `deflate-on-oom`, if any.
     pub deflate_on_oom: Option<bool>,
-    /// The address bits of the VM's CPU.
     pub address_bits: AddressBits,
     /// Whether the guest agent is enabled.
     pub agent: bool,
@@ -156,7 +144,6 @@ pub struct VmConfig {
     pub tags_as_written: Vec<String>,
     /// The configuration lock (`backup`, `migrate`, …), while one is held.
     pub lock: Option<String>,
-    /// Whether the VM is a template.
     pub template: bool,
     /// `onboot`: whether the VM starts with its node.
     pub starts_with_node: bool,
@@ -391,7 +378,6 @@ impl VmConfig {
         !self.numa_nodes.is_empty()
     }
 
-    /// A copy of this configuration with `settings`.
     pub(super) fn with(&self, settings: &[&Setting]) -> Self {
         let mut config = self.clone();
         for setting in settings {

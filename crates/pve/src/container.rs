@@ -33,7 +33,6 @@ pub struct ContainerCgroup {
     pub common: Cgroup,
 }
 
-/// The run state of a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ContainerRunState {
     /// The container has running processes.
@@ -54,7 +53,6 @@ pub struct ContainerMemory {
     pub droppable: u64,
     /// The memory that the kernel cannot reclaim: anonymous and shared memory, and kernel memory for the container.
     pub kept: u64,
-    /// The swapped-out memory.
     pub swapped: u64,
     /// The number of pages that were reclaimed and read again, however long afterwards.
     pub refaults: u64,
@@ -81,7 +79,6 @@ pub struct OomCounters {
 }
 
 impl OomCounters {
-    /// Reads the counters of the control group in `directory`.
     pub fn read(directory: &Path) -> Result<Self, ReadError> {
         let path = directory.join("memory.events");
         let text = read_counters(&path)?;
@@ -120,7 +117,6 @@ impl ContainerMemory {
 }
 
 impl ContainerCgroup {
-    /// The control group of the container `vm`.
     pub fn new(layout: &Layout, vm: VmId) -> Self {
         let path = layout.container_group(vm);
         Self {
@@ -129,7 +125,6 @@ impl ContainerCgroup {
         }
     }
 
-    /// The directory of the control group.
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
@@ -276,7 +271,6 @@ impl ContainerCgroup {
         Ok(read_text(&self.path.join("memory.high"))?.trim() != "max")
     }
 
-    /// Removes the soft limit.
     pub fn lift_soft_limit(&self) -> io::Result<()> {
         self.write("memory.high", "max")
     }

@@ -27,7 +27,6 @@ const LINE_MAX: u64 = 64 << 10;
 /// journal.
 const LINES_A_MINUTE: u32 = 10;
 const MINUTE: Duration = Duration::from_secs(60);
-/// The timeout of an answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// The timeout of the first answer, which includes the start of the program.
 const START_WITHIN: Duration = Duration::from_secs(10);

@@ -11,15 +11,12 @@ use vm_autoscale_model::sanitize;
 /// The length limit of the command's error text in a message.
 const WORDS_MAX: usize = 300;
 
-/// A failed command and the cause.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{command} failed after {:.1} s: {cause}", elapsed.as_secs_f64())]
 pub struct CommandError {
     /// The command as typed in a shell.
     pub command: String,
-    /// The cause of the failure.
     pub cause: Cause,
-    /// The time from the start to the end of the command.
     pub elapsed: Duration,
 }
 
@@ -42,45 +39,35 @@ pub enum Cause {
     /// QEMU could not be reached, or closed the connection during the change.
     #[error("QEMU cannot be reached: {0}")]
     QmpUnreachable(String),
-    /// The VM stopped.
     #[error("the guest is not running")]
     VmNotRunning,
-    /// /etc/pve does not accept changes.
     #[error("/etc/pve cannot be written: the cluster has no quorum")]
     NoQuorum,
     /// QEMU or the guest refused the change of `option`. The value stays pending.
     #[error("{option} was refused: {message}")]
     Hotplug {
-        /// The option.
         option: String,
         /// The error text of Proxmox VE.
         message: String,
     },
-    /// The numbers of vCPUs in QEMU and in the configuration differ. Proxmox VE plugs no vCPU until they agree.
     #[error(
         "the number of vCPUs in QEMU differs from the configuration; write QEMU's number as vcpus into the file, or \
          power-cycle the VM"
     )]
     VcpuMismatch,
-    /// The configuration was changed by another process in the meantime.
     #[error("the configuration was changed by somebody else in the meantime")]
     ChecksumMismatch,
-    /// Proxmox VE rejected the value or the option.
     #[error("not accepted: {0}")]
     BadParameter(String),
     /// Another process killed the command. The effects of the command are unknown.
     #[error("the command was killed by signal {0}; its effects are unknown")]
     Killed(i32),
-    /// The command did not end within its timeout and was killed. Its effects are unknown.
     #[error("the command did not end in time and was killed; its effects are unknown")]
     TimedOut,
-    /// The kernel did not return the exit status of the command. Its effects are unknown.
     #[error("the exit status of the command is lost ({0}); its effects are unknown")]
     StatusLost(String),
-    /// The command could not be started.
     #[error("the command could not be started: {0}")]
     NotStarted(String),
-    /// The command succeeded, but its output is not as expected.
     #[error("the command's output cannot be understood: {0}")]
     BadOutput(String),
     /// Any other error, with the error text of the command.
@@ -101,7 +88,6 @@ impl Cause {
         )
     }
 
-    /// Whether an immediate retry can succeed.
     pub fn retryable(&self) -> bool {
         matches!(self, Self::LockTimeout | Self::QmpTimeout)
     }
@@ -120,7 +106,6 @@ pub fn check(done: CommandOutput) -> Result<CommandOutput, CommandError> {
     Err(failed(&done, cause))
 }
 
-/// Creates the error for the failed command `done` with this `cause`.
 pub fn failed(done: &CommandOutput, cause: Cause) -> CommandError {
     CommandError {
         command: sanitize(&done.command_line(), WORDS_MAX),

@@ -38,7 +38,6 @@ const COMMAND_WAITS: Duration = Duration::from_secs(5);
 const LOCK_WAIT: Duration = Duration::from_secs(1);
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
 
-/// The reason why a visit to a guest agent has no result.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GuestAgentError {
     /// See [`has_guest_agent`].
@@ -55,7 +54,6 @@ pub enum GuestAgentError {
         "the guest agent does not answer in time; if that goes on, check that qemu-guest-agent runs in the guest"
     )]
     Silent,
-    /// A command is disabled.
     #[error(
         "the guest agent does not allow {0}: the command is blocked in the guest, or its file systems are frozen"
     )]
@@ -63,7 +61,6 @@ pub enum GuestAgentError {
     /// A command failed, with the sanitised text of the guest.
     #[error("the guest agent reports an error for {0}: {1:?}")]
     Failed(&'static str, String),
-    /// An answer is malformed, too long or impossible.
     #[error("the answer of the guest agent is ignored: {0}")]
     Invalid(&'static str),
 }
@@ -85,7 +82,6 @@ pub enum Plugged {
 }
 
 impl Plugged {
-    /// The resource of the devices.
     pub fn resource(self) -> Resource {
         match self {
             Self::VcpusFrom(_) => Resource::Cpu,
@@ -124,7 +120,6 @@ struct Visit {
 }
 
 impl GuestAgents {
-    /// The guest agents of the VMs of `node`.
     pub fn new(layout: Layout, node: NodeName) -> Self {
         Self {
             layout,

@@ -16,11 +16,9 @@ use vm_autoscale_model::{Subject, sanitize};
 /// by default.
 const OLDEST: u32 = 8;
 
-/// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq, schemars::JsonSchema)]
 #[schemars(transform = vm_autoscale_model::schema::former_key("message", "told"))]
 pub struct Check {
-    /// Whether the check found no problem.
     pub ok: bool,
     /// What the message reveals.
     #[schemars(skip)]
@@ -57,7 +55,6 @@ impl Check {
     }
 }
 
-/// Runs all checks.
 pub async fn checks(layout: &Layout, pvesh: &Pvesh) -> Vec<Check> {
     let results = [
         Some(version(pvesh).await),

@@ -35,14 +35,11 @@ const REGIONS_OF_FIRMWARE: u32 = 7;
 /// The regions that are left to the memory of each passed-through device. This is a margin, too.
 const REGIONS_OF_DEVICE: u32 = 8;
 
-/// The properties of a node that limit the hotplug of its VMs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DimmLimits {
-    /// The address bits of the CPUs, if known.
     pub address_bits: Option<u32>,
     /// The number of memory regions of a vhost device, if known.
     pub vhost_regions: Option<u32>,
-    /// Whether the node has the architecture arm64.
     pub is_arm: bool,
 }
 
@@ -57,7 +54,6 @@ impl DimmLimits {
         }
     }
 
-    /// The same node with the default number of regions.
     pub(super) fn with_default_regions(self) -> Self {
         Self {
             vhost_regions: None,
@@ -101,7 +97,6 @@ fn is_arm(layout: &Layout) -> bool {
     is_arm
 }
 
-/// The ladder of one VM: its possible memory sizes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ladder {
     fixed: Mib,
@@ -172,7 +167,6 @@ impl Ladder {
         self.sizes().take_while(|size| *size < memory).count()
     }
 
-    /// The largest size.
     pub fn largest(&self) -> Mib {
         self.sizes().last().unwrap_or(self.fixed)
     }

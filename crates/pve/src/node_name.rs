@@ -12,17 +12,12 @@ pub enum NodeNameError {
     /// `etc/pve/local` is not a readable link, because /etc/pve is not mounted.
     #[error("cannot determine this node's name from the link {}: {error}; is the service pve-cluster running?", path.display())]
     NoLink {
-        /// The link.
         path: PathBuf,
-        /// The system's error.
         error: io::Error,
     },
-    /// The link does not have the form `nodes/NAME`.
     #[error("cannot determine this node's name: the link {} points to {target:?}, not to nodes/NAME", path.display())]
     BadTarget {
-        /// The link.
         path: PathBuf,
-        /// The target of the link.
         target: PathBuf,
     },
 }

@@ -14,7 +14,6 @@ use vm_autoscale_host::file::read_lines;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{Mib, NodeName, Power, VmId};
 
-/// The status that a node reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeStatus {
     /// The number of logical CPUs.

@@ -28,40 +28,28 @@ const CONFIG_TRIES: u32 = 10;
 /// The pause between these attempts. All pauses together take 18 ms, many times the longest time between two renames.
 const CONFIG_PAUSE: Duration = Duration::from_millis(2);
 
-/// An error of the cluster file system.
 #[derive(Debug, thiserror::Error)]
 pub enum PmxcfsError {
     /// The cluster file system is not mounted. The path is on the root disk, or does not exist.
     #[error("{} is not the cluster file system ({why}); is the service pve-cluster running?", path.display())]
     NotMounted {
-        /// The path of the mount point.
         path: PathBuf,
-        /// The reason.
         why: String,
     },
-    /// A file of the cluster file system could not be read.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// The file exceeds the size limit of the cluster file system, 1 MiB.
     #[error("{} would have {size} bytes; the cluster file system takes {FILE_MAX} at most", path.display())]
     TooLarge {
-        /// The file.
         path: PathBuf,
-        /// The file's size in bytes.
         size: usize,
     },
-    /// The path is outside the cluster file system.
     #[error("{} is not a path in the cluster file system", path.display())]
     Outside {
-        /// The path.
         path: PathBuf,
     },
-    /// The write was refused.
     #[error("cannot write {}: {error}{}", path.display(), likely_write_failure(error))]
     Write {
-        /// The file.
         path: PathBuf,
-        /// The system's error.
         error: io::Error,
     },
 }
@@ -168,7 +156,6 @@ pub struct Counters {
     pub vmlist: Option<u64>,
 }
 
-/// Reads the counters.
 pub fn counters(layout: &Layout) -> Result<Counters, PmxcfsError> {
     let path = layout.version();
     let text = read_text(&path)?;

@@ -21,7 +21,6 @@ pub struct QemuProcess {
     launch: Launch,
 }
 
-/// The thread of a vCPU and its CPU time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VcpuThread {
     /// The number of the vCPU in QEMU.
@@ -63,7 +62,6 @@ impl VcpuThread {
     }
 }
 
-/// The time since the boot of the node.
 pub fn node_uptime(proc: &Path) -> Result<Duration, ReadError> {
     let path = proc.join("uptime");
     let uptime = Uptime::from_read(read_counters(&path)?.as_bytes())
@@ -107,7 +105,6 @@ impl QemuProcess {
         }))
     }
 
-    /// The process ID.
     pub fn pid(&self) -> u32 {
         self.pid
     }
@@ -122,7 +119,6 @@ impl QemuProcess {
         self.launch.deflates_on_oom
     }
 
-    /// Reads the options with which the process was started.
     pub fn launch(&self) -> Result<Launch, ReadError> {
         let path = self.proc.join(self.pid.to_string()).join("cmdline");
         Ok(Launch::parse(&read_bytes(&path)?))

@@ -12,7 +12,6 @@ use super::qm::CommandLimits;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{VmId, sanitize};
 
-/// The command `pvesh`.
 #[derive(Debug, Clone)]
 pub struct Pvesh {
     program: PathBuf,
@@ -23,7 +22,6 @@ pub struct Pvesh {
 /// failed node (pmxcfs: status.c: rrd_entry_is_old).
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub struct GuestResources {
-    /// The VMID.
     pub vmid: VmId,
     /// The status in Proxmox VE: `running`, `stopped`, any QMP state, or `unknown` if the node does not report.
     #[serde(deserialize_with = "word")]
@@ -56,7 +54,6 @@ impl GuestResources {
 }
 
 impl Pvesh {
-    /// The command `pvesh` that is installed under `layout`.
     pub fn new(layout: &Layout, limits: CommandLimits) -> Self {
         Self {
             program: layout.pvesh(),

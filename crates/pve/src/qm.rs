@@ -45,7 +45,6 @@ impl Default for CommandLimits {
 pub struct QmOutput {
     /// The stderr of the command, on one line and safe to print; usually empty.
     pub warnings: String,
-    /// The number of attempts.
     pub attempts: u32,
 }
 
@@ -58,7 +57,6 @@ pub struct Qm {
 }
 
 impl Qm {
-    /// The command `qm` that is installed under `layout`.
     pub fn new(layout: &Layout, limits: CommandLimits) -> Self {
         Self {
             program: layout.qm(),
@@ -67,7 +65,6 @@ impl Qm {
         }
     }
 
-    /// The command `pct` for containers that is installed under `layout`.
     pub fn for_containers(layout: &Layout, limits: CommandLimits) -> Self {
         Self {
             program: layout.pct(),
@@ -155,7 +152,6 @@ impl Qm {
         let _ = fs::remove_file(self.running.0.join(vm.to_string()));
     }
 
-    /// Reverts the pending value of an option.
     pub async fn revert(&self, vm: VmId, option: &str) -> Result<QmOutput, CommandError> {
         self.set(vm, &[("revert", option.to_owned())]).await
     }

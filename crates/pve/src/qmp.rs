@@ -63,31 +63,24 @@ async fn until_whole<T, F: Future<Output = T>>(
     }
 }
 
-/// The reason why no query to QEMU was possible.
 #[derive(Debug, thiserror::Error)]
 pub enum QmpError {
     /// The socket does not exist, or no process listens on it: QEMU does not run.
     #[error("QEMU cannot be reached at {}: {error}", socket.display())]
     Unreachable {
-        /// The socket.
         socket: PathBuf,
-        /// The system's error.
         error: io::Error,
     },
     /// The monitor serves another client, or QEMU hangs. The caller can try again later.
     #[error("QEMU's monitor {} is busy: no greeting within {} ms", socket.display(), limit.as_millis())]
     Busy {
-        /// The socket.
         socket: PathBuf,
-        /// The timeout.
         limit: Duration,
     },
     /// The answer was not QMP, or the connection was closed before the first answer.
     #[error("QEMU's monitor {} does not speak QMP: {why}", socket.display())]
     Protocol {
-        /// The socket.
         socket: PathBuf,
-        /// The error.
         why: String,
     },
 }

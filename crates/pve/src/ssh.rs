@@ -56,25 +56,20 @@ pub struct Request {
 pub struct RemoteOutput {
     /// The exit code: 0, 1 or 3.
     pub code: i32,
-    /// The standard output.
     pub stdout: String,
-    /// The standard error.
     pub stderr: String,
 }
 
 /// The reason why a node gave no [`RemoteOutput`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoAnswer {
-    /// The reason in words.
     pub why: String,
-    /// How far the command got.
     pub progress: Progress,
 }
 
 /// How far a command without an answer got.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Progress {
-    /// It did not run.
     NotRun,
     /// It did not run, because the version on that node does not know the command or one of its options.
     UnknownCommand,
@@ -83,7 +78,6 @@ pub enum Progress {
 }
 
 impl NoAnswer {
-    /// The command was not sent, or did not start.
     pub fn not_run(why: impl AsRef<str>) -> Self {
         Self {
             why: sanitize(why.as_ref(), WHY_MAX),

@@ -28,7 +28,6 @@ const MODELS_OF_32_BITS: [&str; 9] = [
 pub struct StartNode {
     /// The number of logical CPUs, if known.
     pub cpus: Option<u32>,
-    /// The limits of DIMMs.
     pub limits: DimmLimits,
 }
 
@@ -65,7 +64,6 @@ pub enum Obstacle {
 }
 
 impl Obstacle {
-    /// The reason.
     pub fn why(&self) -> &str {
         match self {
             Self::Refused { why } | Self::Unknown { why } | Self::Condition { why } => why,
@@ -83,7 +81,6 @@ const CPU_RULES: [(&str, Rule); 4] = [
     ("QEMU: target/i386/sev.c, kvm/tdx.c", confidential_vcpus),
 ];
 
-/// The rules about the memory.
 const MEMORY_RULES: [(&str, Rule); 9] = [
     ("Memory.pm: config, get_max_mem", memory_hotplug),
     ("Memory.pm: config; QEMU: hw/core/numa.c", numa),

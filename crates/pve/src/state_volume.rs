@@ -40,7 +40,6 @@ pub enum SaveKind {
 /// The volume of a save that has not ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StateVolume {
-    /// The reason for the save.
     pub kind: SaveKind,
     id: String,
     /// The `snaptime`, by which a second attempt with the same name differs from the first.
@@ -53,13 +52,11 @@ pub struct StateVolume {
 /// faster than the storage takes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Space {
-    /// The size of the volume.
     pub size: Mib,
     /// The most that may be written while the guest runs: two passes, as for any VM. All its memory still fits behind that.
     pub live: Mib,
 }
 
-/// The reason why a volume is still too small.
 #[derive(Debug, thiserror::Error)]
 pub enum EnlargeError {
     /// The storage library has failed.

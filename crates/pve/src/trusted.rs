@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 
-/// Write permission for the group and for others.
 const OTHERS_WRITE: u32 = 0o022;
 
 /// The real path of the program, if only root and the agent's own user can replace it or a directory above it.

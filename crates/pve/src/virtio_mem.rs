@@ -200,7 +200,6 @@ impl Device {
             .then_some(narrow)
     }
 
-    /// This device with `queues`.
     #[must_use]
     pub(crate) fn with_queues(self, queues: Option<u32>) -> Self {
         Self { queues, ..self }

@@ -24,7 +24,6 @@ use vm_autoscale_model::{GuestKind, NodeName, VmId, sanitize};
 pub struct VmList {
     /// A counter that changes with the list.
     pub version: u64,
-    /// The guests by VMID.
     pub guests: BTreeMap<VmId, Guest>,
     /// The invalid entries: their key in the list (cleaned), and the reason.
     pub unreadable: BTreeMap<String, String>,
@@ -38,7 +37,6 @@ struct RawVmList {
     ids: BTreeMap<String, Value>,
 }
 
-/// One guest of the list.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct Guest {
     /// The node that owns its configuration.
@@ -133,7 +131,6 @@ impl VmList {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(from = "RawMembers")]
 pub struct Members {
-    /// This node's name.
     pub nodename: NodeName,
     /// The cluster; `None` on a standalone node.
     pub cluster: Option<Cluster>,
@@ -165,21 +162,17 @@ impl From<RawMembers> for Members {
     }
 }
 
-/// The cluster as a whole.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct Cluster {
-    /// The name of the cluster.
     pub name: String,
     /// 1 while this node is in a partition with quorum, else 0.
     pub quorate: u8,
 }
 
-/// One node of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct Member {
     /// 1 while the node's pmxcfs is reachable, else 0.
     pub online: u8,
-    /// The node's address, if known.
     #[serde(default)]
     pub ip: Option<String>,
 }

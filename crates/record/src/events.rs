@@ -27,7 +27,6 @@ use vm_autoscale_model::{ChangeResult, DecodeError, Event, EventKind, Resource, 
 /// The size limit of one file: about 20,000 events. Both files together contain up to twice as many.
 const FULL: u64 = 8 << 20;
 
-/// Writes the history.
 #[derive(Debug)]
 pub struct EventLog {
     directory: PathBuf,
@@ -37,7 +36,6 @@ pub struct EventLog {
 }
 
 impl EventLog {
-    /// The history in `directory`. The directory is created with the first event.
     pub fn new(directory: &Path) -> Self {
         Self {
             directory: directory.to_owned(),
@@ -183,7 +181,6 @@ pub fn with_texts(events: &[Event]) -> Vec<EventWithText<'_>> {
 /// One VM with its last changes, as `explain` shows it.
 #[derive(Debug, Serialize, schemars::JsonSchema)]
 pub struct VmWithChanges<'a> {
-    /// The VM.
     #[serde(flatten)]
     pub vm: &'a VmState,
     /// The last changes of the VM, oldest first.

@@ -25,7 +25,6 @@ use vm_autoscale_model::{
 
 pub use recommendation::Recommendation;
 
-/// The version of the file format.
 pub const STATE_VERSION: u32 = Format::State.version();
 
 /// The present state of the agent, the node and its VMs.
@@ -33,17 +32,12 @@ pub const STATE_VERSION: u32 = Format::State.version();
 pub struct State {
     /// The [`STATE_VERSION`] of the daemon that wrote the file.
     pub version: u32,
-    /// The time of the state.
     pub at: Moment,
-    /// The node.
     pub node: NodeName,
-    /// The agent.
     pub agent: AgentState,
     /// Whether /etc/pve accepts writes.
     pub quorate: Reading<bool>,
-    /// The pause, if the agent is paused.
     pub pause: Option<Pause>,
-    /// The resources of the node.
     pub host: HostState,
     /// Releases that are not finished.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -76,7 +70,6 @@ pub struct State {
 /// A guest whose notes name a larger configured size, which no record of the agent confirms. Users can write notes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct ReducedCopy {
-    /// The number of the guest.
     pub vmid: VmId,
     /// The command that restores the size in the notes.
     pub command: String,
@@ -87,9 +80,7 @@ pub struct ReducedCopy {
 pub struct LastingProblem {
     /// The name of the problem, which joins the events of its beginning and its end.
     pub what: String,
-    /// The VM, if the problem concerns one.
     pub vm: Option<VmId>,
-    /// The time at which the problem began.
     pub since: Moment,
     /// Whether the problem has ended before and returned within an hour.
     #[serde(default)]
@@ -101,14 +92,10 @@ pub struct LastingProblem {
 /// A release that is not finished.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct OpenRelease {
-    /// The VM.
     pub vmid: VmId,
-    /// VM or container.
     #[serde(default)]
     pub kind: GuestKind,
-    /// The user that requested the release.
     pub by: Actor,
-    /// The time of the request.
     pub since: Moment,
     /// The reason why the release is not finished.
     pub why: String,
@@ -117,11 +104,8 @@ pub struct OpenRelease {
 /// The agent that wrote the state.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct AgentState {
-    /// The version of the agent.
     pub version: String,
-    /// The process ID of the agent.
     pub pid: u32,
-    /// The time at which the agent started.
     pub since: Moment,
     /// The time between two decisions.
     #[serde(with = "vm_autoscale_model::seconds")]
@@ -140,16 +124,13 @@ pub struct AgentState {
     pub figures: Figures,
 }
 
-/// The resources of the node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct HostState {
     /// Logical CPUs. An efficiency core of a hybrid CPU counts for its share of a performance core.
     pub cpus: Cores,
-    /// The CPU usage.
     pub cpu_used: Reading<Cores>,
     /// The memory that the kernel manages.
     pub memory_total: Mib,
-    /// The available memory.
     pub memory_available: Reading<Mib>,
     /// The memory that VMs may use but do not occupy yet.
     #[serde(default)]
@@ -164,9 +145,7 @@ pub struct HostState {
 /// One managed VM.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct VmState {
-    /// The number of the VM.
     pub vmid: VmId,
-    /// VM or container.
     #[serde(default)]
     pub kind: GuestKind,
     /// The name of the VM, sanitised.
@@ -177,13 +156,11 @@ pub struct VmState {
     /// The UUID that distinguishes the VM from an earlier one with its number. The file does not contain it.
     #[serde(skip)]
     pub uuid: Option<String>,
-    /// The node of the VM.
     pub node: NodeName,
     /// Whether the configuration selects the VM. Always true in this file.
     pub managed: bool,
     /// Options whose value waits for a power cycle.
     pub pending: Vec<String>,
-    /// The capabilities of the methods.
     pub can: Capabilities,
     /// Whether Proxmox VE also changes the balloon (auto-ballooning).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -230,7 +207,6 @@ pub struct VmState {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(from = "json::ResourceJson", into = "json::ResourceJson")]
 pub struct ResourceState {
-    /// The resource.
     pub resource: Resource,
     /// The present need.
     pub need: Reading<Amount>,
@@ -239,7 +215,6 @@ pub struct ResourceState {
     /// The method for this resource.
     #[serde(rename = "lever")]
     pub method: Option<Method>,
-    /// The minimum.
     pub min: Option<Amount>,
     /// The maximum before a power cycle.
     pub max: Option<Amount>,
@@ -253,7 +228,6 @@ pub struct ResourceState {
     pub recommended: Option<Amount>,
     /// The reason as text.
     pub why: String,
-    /// The reason as data.
     pub reason: Reason,
     /// The condition for the next change, as the end of the sentence "Acts when …"; `None` during a change.
     pub acts_when: Option<String>,
@@ -300,7 +274,6 @@ impl VmState {
         step.filter(|_| self.kind == GuestKind::Qemu)
     }
 
-    /// The state of the VM's CPU or memory.
     pub fn resource(&self, resource: Resource) -> &ResourceState {
         match resource {
             Resource::Cpu => &self.cpu,
@@ -474,7 +447,6 @@ impl State {
         vm_autoscale_host::replace_file(path, self.encode()?.as_bytes())
     }
 
-    /// Reads the state from the file at `path`.
     pub fn read(path: &Path) -> io::Result<Self> {
         let bytes = read_own(path).map_err(|error| match error {
             ReadError::Io { error, .. } => error,

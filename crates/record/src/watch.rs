@@ -50,7 +50,6 @@ type TickProblems = BTreeMap<Problem, (Option<VmRef>, EventKind)>;
 struct Ongoing {
     vm: Option<VmRef>,
     since: Moment,
-    /// The time at which the problem was last found.
     last_found: Moment,
     /// The first evaluation after that time.
     gone: Option<Moment>,
@@ -86,9 +85,7 @@ pub struct ProblemTracker {
     report: Option<Arc<NeedReport>>,
     /// Whether the cluster was seen without quorum since [`Problem::Quorum`] began. Otherwise /etc/pve was unreadable.
     has_lost_quorum: bool,
-    /// The time at which the node booted.
     booted: Option<Moment>,
-    /// The time of the last evaluation.
     evaluated: Moment,
 }
 
@@ -115,7 +112,6 @@ impl ProblemTracker {
         };
     }
 
-    /// Stores the time at which the node booted.
     pub fn note_boot(&mut self, at: Moment) {
         self.booted = Some(at);
     }

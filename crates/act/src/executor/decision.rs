@@ -16,11 +16,9 @@ const SCALE_UPS_EXPIRE_AFTER: Duration = Duration::from_secs(60);
 /// The conditions under which changes were decided.
 #[derive(Clone, Copy)]
 pub(super) struct Decision<'a> {
-    /// The time of the decision.
     pub(super) at: Instant,
     /// The configured sizes of the VM before its first change, or the reason why they are unknown.
     pub(super) sizes: &'a Result<ConfiguredOptions, OutcomeCause>,
-    /// The tags of the VM.
     pub(super) tags: &'a [String],
     /// Whether the agent has got other settings since the decision.
     pub(super) is_outdated: &'a AtomicBool,

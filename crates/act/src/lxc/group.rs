@@ -10,7 +10,6 @@ use vm_autoscale_model::{Mib, VmId};
 use vm_autoscale_pve::container::ContainerMemory;
 use vm_autoscale_pve::{ContainerCgroup, ReadError};
 
-/// The control group of a container.
 #[derive(Debug, Clone)]
 pub(crate) struct Group {
     vm: VmId,
@@ -88,7 +87,6 @@ impl Group {
         self.read(ContainerCgroup::memory_limit).await
     }
 
-    /// The hard limit, if it is known.
     pub(super) async fn hard_limit(&self) -> Option<Mib> {
         self.read(ContainerCgroup::hard_limit).await.ok().flatten()
     }

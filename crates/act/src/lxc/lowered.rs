@@ -15,7 +15,6 @@ use vm_autoscale_pve::ContainerCgroup;
 /// The largest part of a note that is read, in bytes.
 const NOTE_BYTES: u64 = 4096;
 
-/// The content of a note.
 #[derive(Serialize, Deserialize)]
 struct Note {
     had_soft_limit: bool,

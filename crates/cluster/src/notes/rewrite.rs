@@ -29,9 +29,7 @@ pub enum Occasion {
 /// A change of a guest's configuration file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rewrite {
-    /// The present text.
     pub before: String,
-    /// The new text.
     pub after: String,
     path: String,
     node: NodeName,

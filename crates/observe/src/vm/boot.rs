@@ -18,7 +18,6 @@ const CALM: Duration = Duration::from_secs(3);
 /// The time until the services start in a guest without a balloon device.
 const KERNEL: Duration = Duration::from_secs(10);
 
-/// What one reading says about a boot.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BootReading {
     /// The age of the QEMU process.

@@ -22,7 +22,6 @@ const SLOWLY_DUE_AFTER: Duration = Duration::from_secs(45);
 /// zone.
 const LITTLE_FREE: Mib = Mib(256);
 
-/// The counters of one reading.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Counters {
     /// The bytes that the guest has read from its disks.

@@ -25,9 +25,7 @@ pub type PlainMemory = (Mib, Option<Mib>, Option<u32>);
 /// A change of our device in `args`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeviceChange {
-    /// The VM gets this device.
     Set(Device),
-    /// The device is taken out.
     Remove,
 }
 
@@ -177,7 +175,6 @@ impl Adviser<'_> {
         }
     }
 
-    /// Takes the device out of a VM that has one.
     pub(super) fn remove_virtio_mem(&mut self) {
         if self.config.virtio_mem.take().is_some() {
             self.advice.virtio_mem = Some(DeviceChange::Remove);

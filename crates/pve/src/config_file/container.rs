@@ -14,7 +14,6 @@ const SIZES: [&str; 4] = ["memory", "swap", "cores", "cpulimit"];
 /// The maximum number of stored raw lines. Only few are relevant.
 const RAW_MAX: usize = 20;
 
-/// The options that only a container has.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerOptions {
     /// `swap`: the memory that the container may swap out in addition to `memory`; none if not set (LXC.pm:
@@ -34,7 +33,6 @@ impl ContainerOptions {
             .find(|key| names.contains(key))
     }
 
-    /// Whether a raw line sets a memory limit.
     pub fn has_raw_memory_limit(&self) -> bool {
         self.raw_line(&Self::MEMORY_LIMITS).is_some()
     }

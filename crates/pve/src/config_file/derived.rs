@@ -11,12 +11,10 @@ use vm_autoscale_model::{
 };
 
 impl VmConfig {
-    /// The identifiers of the guest.
     pub fn identity(&self) -> Identity<'_> {
         Identity::new(&self.uuid, &self.uid)
     }
 
-    /// VM or container.
     pub fn kind(&self) -> GuestKind {
         match self.container {
             Some(_) => GuestKind::Lxc,
@@ -209,7 +207,6 @@ impl VmConfig {
         })
     }
 
-    /// Whether the VM has a balloon device.
     pub fn has_balloon(&self) -> bool {
         self.balloon != Some(Mib::ZERO)
     }

@@ -16,7 +16,6 @@ pub struct ConfigLines {
 }
 
 impl ConfigLines {
-    /// Splits the text of a configuration file.
     pub fn new(text: &str) -> Self {
         let (mut lines, mut section) = (Self::default(), Section::Active);
         for line in text.split_terminator('\n') {
@@ -38,7 +37,6 @@ impl ConfigLines {
         value_in(&self.active, option)
     }
 
-    /// The value of `option` at the next start.
     pub fn at_next_start(&self, option: &str) -> Option<&str> {
         let is_deleted = self
             .deleted()
@@ -111,7 +109,6 @@ impl ConfigLines {
         list(value_in(&self.pending, "delete").unwrap_or_default())
     }
 
-    /// The text of the file.
     pub fn text(&self) -> String {
         let mut text = self.active.join("\n") + "\n";
         if !self.pending.is_empty() {

@@ -99,7 +99,6 @@ pub(super) fn hotplug(text: &str) -> Result<BTreeSet<Hotplug>, &'static str> {
         .map_err(|_| "expected a list of network, disk, cpu, memory, usb and cloudinit, or 0, or 1")
 }
 
-/// Parses `hugepages`.
 pub(super) fn hugepages(text: &str) -> Result<Hugepages, &'static str> {
     match text {
         "any" => Ok(Hugepages::Any),

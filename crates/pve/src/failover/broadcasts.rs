@@ -12,9 +12,7 @@ use vm_autoscale_model::{Mib, NodeName, VmId};
 /// The nodes and guests with a status of the last five minutes.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Broadcasts {
-    /// The nodes.
     pub nodes: BTreeMap<NodeName, NodeLoad>,
-    /// The guests.
     pub guests: BTreeMap<VmId, GuestStatus>,
 }
 
@@ -31,7 +29,6 @@ pub struct NodeLoad {
     pub used: Usage,
 }
 
-/// The status of a guest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GuestStatus {
     /// Whether the guest holds memory: it runs, or is paused.

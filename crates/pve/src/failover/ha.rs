@@ -22,7 +22,6 @@ use super::sections::{Section, is_true, property, sections};
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct HaSetup {
     guests: BTreeMap<VmId, HaRules>,
-    /// The scheduler.
     pub scheduler: Scheduler,
     /// The other options of `crs`, as `key=value`.
     pub crs_options: Vec<String>,

@@ -46,7 +46,6 @@ type Nodes = BTreeSet<NodeName>;
 /// The storages, replication jobs and resource mappings of a cluster.
 #[derive(Debug, Default)]
 pub struct Resources {
-    /// The number of nodes.
     nodes: usize,
     storages: BTreeMap<String, Storage>,
     replicas: BTreeMap<VmId, Nodes>,

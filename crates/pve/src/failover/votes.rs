@@ -8,7 +8,6 @@ use vm_autoscale_model::NodeName;
 
 use crate::Members;
 
-/// The votes of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Votes {
     nodes: BTreeMap<String, u32>,
@@ -29,7 +28,6 @@ impl Votes {
         Ok(Self::parse(&text, &Vec::from_iter(members)))
     }
 
-    /// The votes of `node`.
     pub fn of(&self, node: &NodeName) -> u32 {
         self.nodes.get(node.as_str()).copied().unwrap_or(1)
     }

@@ -18,7 +18,6 @@ fn node() -> (tempfile::TempDir, Layout) {
     (dir, layout)
 }
 
-/// The agents' shared directory.
 fn shared_dir(layout: &Layout) -> PathBuf {
     layout.pve().join("vm-autoscale")
 }

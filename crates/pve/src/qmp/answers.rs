@@ -10,7 +10,6 @@ use super::statistics::{self, GuestStats, Polling};
 use crate::pvesh::word;
 use vm_autoscale_model::{Mib, VirtioMem, sanitize};
 
-/// One answer, or the reason why there is none.
 pub type QueryResult<T> = Result<T, String>;
 
 const VCPUS_NOT_ASKED: &str = "QEMU was not asked for its vCPUs";
@@ -18,9 +17,7 @@ const VCPUS_NOT_ASKED: &str = "QEMU was not asked for its vCPUs";
 /// The optional queries of one visit to the monitor.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Questions {
-    /// Whether to query the vCPUs. Their threads can usually be counted without QEMU.
     pub vcpus: bool,
-    /// Whether to query the reads from the disks.
     pub disk_reads: bool,
     /// The last answer of the same QEMU process about its memory. The memory is queried again only if `max_mem` of the
     /// balloon, which includes the DIMMs (pve-qemu: virtio-balloon-improve-query-balloon.patch), differs from this total.

@@ -21,7 +21,6 @@ use vm_autoscale_model::{Mib, VirtioMem};
 const ANSWERS_WITHIN: Duration = Duration::from_secs(40);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The progress of a save in QEMU.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(from = "SaveInfo")]
 pub enum SaveStatus {
@@ -107,7 +106,6 @@ impl<'a> HeldMonitor<'a> {
         }))
     }
 
-    /// The progress of the save.
     pub async fn save_status(&mut self) -> QueryResult<SaveStatus> {
         parse_answer(self.connection.query("query-savevm", None).await)
     }

@@ -37,10 +37,8 @@ pub async fn collect_late_answers() {
     let _ = timeout(EXIT_WAITS, WAITING.closed()).await;
 }
 
-/// The reason why a command has no answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Refusal {
-    /// QEMU returned an error with this class and description.
     Error { class: String, text: String },
     /// The connection was closed, or the answer was unexpected. No further command is possible.
     Broken(String),
@@ -58,7 +56,6 @@ struct Line {
     error: Option<Failure>,
 }
 
-/// The error with which QEMU refuses a command.
 #[derive(Deserialize, Default)]
 struct Failure {
     class: Option<String>,

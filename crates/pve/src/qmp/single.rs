@@ -18,7 +18,6 @@ use super::connection::Connection;
 use super::session::Refusal;
 use super::{PlugLimit, SaveStatus, until_whole};
 
-/// The vCPUs of the QEMU at `socket`.
 pub async fn query_vcpus(socket: &Path) -> QueryResult<Vec<Vcpu>> {
     parse_answer(query(socket, "query-cpus-fast").await)
 }
@@ -28,7 +27,6 @@ pub async fn query_balloon(socket: &Path) -> QueryResult<Option<Balloon>> {
     unless_no_device(query(socket, "query-balloon").await)
 }
 
-/// The run state of the QEMU at `socket`.
 pub async fn query_status(socket: &Path) -> QueryResult<Status> {
     parse_answer(query(socket, "query-status").await)
 }
@@ -40,7 +38,6 @@ pub async fn query_version(socket: &Path) -> QueryResult<String> {
     Ok(parts.join("."))
 }
 
-/// The memory of the QEMU at `socket`.
 pub async fn query_memory(socket: &Path) -> QueryResult<MemorySize> {
     let visit = |limit| async move { query_memory_size(&mut open(socket, limit).await?).await };
     until_whole(visit, Result::is_ok).await

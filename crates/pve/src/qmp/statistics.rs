@@ -50,7 +50,6 @@ pub struct GuestStats {
     pub fetched: Option<Moment>,
     /// The total memory that the guest's kernel manages.
     pub total: Option<Mib>,
-    /// The unused memory.
     pub free: Option<Mib>,
     /// The memory that programs can allocate without swapping.
     pub available: Option<Mib>,

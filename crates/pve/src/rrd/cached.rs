@@ -28,15 +28,12 @@ const ARCHIVES_8: &[i64] = &[MONTH, 7 * 24 * HOUR, 24 * HOUR, HOUR];
 /// The same for Proxmox VE 9 (rrd_def_vm_pve9_0).
 const ARCHIVES_9: &[i64] = &[MONTH, 23 * HOUR];
 
-/// The reason why rrdcached gave no records.
 #[derive(Debug, thiserror::Error)]
 pub enum RrdcachedError {
     /// The socket cannot be used, for any guest.
     #[error("rrdcached does not answer at {}: {error}", socket.display())]
     Unavailable {
-        /// The socket.
         socket: PathBuf,
-        /// The cause.
         error: io::Error,
     },
     /// rrdcached can read no file of this guest. The text is its last message.

@@ -12,9 +12,7 @@ pub const RECORDED: Duration = Duration::from_secs(30 * 86_400);
 /// One step of the records in which a guest had the VMID. A stopped guest has its `maxcpu` recorded, too.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct CpuRecord {
-    /// The start of the step.
     pub from: Moment,
-    /// The end of the step.
     pub to: Moment,
     /// Whether the guest ran. Otherwise its usage is zero.
     pub runs: bool,

@@ -19,7 +19,6 @@ const BLOCK: u64 = 256 << 10;
 /// The events that are wanted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Search {
-    /// Only events of this VM.
     pub vm: Option<VmId>,
     /// No events of these VMs.
     pub hidden: BTreeSet<VmId>,

@@ -36,7 +36,6 @@ impl fmt::Display for EventCursor {
     }
 }
 
-/// The text is not a valid [`EventCursor`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not the id of an event")]
 pub struct InvalidEventId;

@@ -14,7 +14,6 @@ use tracing_subscriber::{Layer, Registry};
 
 use super::queue::{Lines, Sink};
 
-/// The socket of journald.
 const SOCKET: &str = "/run/systemd/journal/socket";
 /// The maximum length of a value, in bytes. It bounds the memory of a full queue.
 const VALUE_MAX: usize = 32 << 10;

@@ -93,7 +93,6 @@ fn write_all<S: Sink>(lines: &Receiver<Message<S::Line>>, dropped: &AtomicUsize,
     }
 }
 
-/// Standard error.
 pub(super) struct Stderr;
 
 impl Sink for Stderr {

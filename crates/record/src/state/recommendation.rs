@@ -8,10 +8,8 @@ use vm_autoscale_model::{Amount, Change, GuestKind};
 /// A change that an admin must apply.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Recommendation {
-    /// VM or container.
     #[serde(default)]
     pub kind: GuestKind,
-    /// The change.
     #[serde(flatten)]
     pub change: Change,
     /// The reason as text.

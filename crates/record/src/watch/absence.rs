@@ -6,7 +6,6 @@ use vm_autoscale_model::{
 
 /// The reason why a problem is not found any more.
 pub(super) enum Absence {
-    /// The problem is solved.
     Solved,
     /// The VM is not judged any more, for this reason.
     NotJudged(ProblemEnd),
