@@ -57,7 +57,6 @@ pub struct CheckConfig {
     pub viewer: Option<Viewer>,
 }
 
-/// The result of the check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum CheckResult {
@@ -113,10 +112,8 @@ impl<'a> ClusterFile<'a> {
     }
 }
 
-/// The reason why the command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {
-    /// The profile that `--profile` names does not exist.
     #[error("{0}; the file has: {1}")]
     NoProfile(NoProfile, String),
     /// Standard output cannot be written to.

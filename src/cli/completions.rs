@@ -35,7 +35,6 @@ pub enum Shell {
 }
 
 impl Shell {
-    /// The completion script.
     pub fn script(self) -> String {
         match self {
             Self::Bash => include_str!("../../completions/vm-autoscale.bash").to_owned(),

@@ -148,7 +148,6 @@ fn print_report(args: &Args, import: &Import, format: OutputFormat) -> io::Resul
     })
 }
 
-/// The report as text.
 fn text(report: &ImportReport<'_>, import: &Import) -> String {
     let mut text: String = report.lines.iter().map(|line| line.text() + "\n").collect();
     text += &format!("\n{}: {}.\n", report.old.display(), counts(report.lines));

@@ -21,7 +21,6 @@ pub(super) struct Args {
     weekly: bool,
 }
 
-/// The response of one channel.
 #[derive(Serialize, schemars::JsonSchema)]
 pub(super) struct ChannelResult {
     channel: String,

@@ -57,7 +57,6 @@ impl Args {
     }
 }
 
-/// The result of `rightsize`.
 #[derive(Debug, Serialize, schemars::JsonSchema)]
 pub(super) struct RightsizedGuests {
     /// The result for each guest that did not fail.
@@ -66,12 +65,10 @@ pub(super) struct RightsizedGuests {
     failures: Vec<String>,
 }
 
-/// The result of `rightsize` for one guest.
 #[derive(Debug, Serialize, schemars::JsonSchema)]
 struct RightsizedGuest {
     #[serde(flatten)]
     set: SizesSet,
-    /// The name of the guest.
     name: String,
     /// The occupied memory that the node gets back.
     freed_mib: Mib,

@@ -57,7 +57,6 @@ pub(super) fn show_samples(
     Ok(show(format, &series, text))
 }
 
-/// Shows the trends of a VM.
 pub(super) fn trends(args: &TrendsArgs, layout: &Layout, format: OutputFormat) -> CommandResult {
     let trends = fetch_or_read(layout, args.vm, "trends", |reader| {
         // Without a state the maximum is unknown; the other trends do not need it.

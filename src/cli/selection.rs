@@ -43,9 +43,7 @@ pub(super) struct SelectedGuest {
 /// The guests that a [`Selection`] names, by VMID.
 #[derive(Debug, Default)]
 pub(super) struct Selected {
-    /// The guests of this node.
     pub(super) here: Vec<SelectedGuest>,
-    /// The guests of other nodes.
     pub(super) elsewhere: Vec<SelectedGuest>,
     /// The arguments that match no guest of the cluster.
     pub(super) unmatched: Vec<VmPattern>,

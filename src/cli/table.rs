@@ -10,7 +10,6 @@ use vm_autoscale_model::sanitize;
 /// The space between two columns.
 const PADDING: usize = 2;
 
-/// A text with a style.
 #[derive(Debug, Clone)]
 pub(super) struct Cell {
     text: String,
@@ -18,7 +17,6 @@ pub(super) struct Cell {
 }
 
 impl Cell {
-    /// `text` with the style `style`.
     pub(super) fn new(text: impl Into<String>, style: Style) -> Self {
         Self {
             text: text.into(),

@@ -222,7 +222,6 @@ impl Top {
         }
     }
 
-    /// The VMs that are listed.
     fn vms(&self) -> Vec<&VmState> {
         self.list.listed(status::own_guests(&self.state))
     }

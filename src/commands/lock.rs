@@ -16,7 +16,6 @@ pub(crate) struct NodeLock {
     _held: Flock<File>,
 }
 
-/// The reason why the lock was not taken.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LockError {
     #[error("another vm-autoscale runs on this node ({0}); two would work against each other")]

@@ -30,7 +30,6 @@ use vm_autoscale_plans::{Refusal, Release};
 use vm_autoscale_pve::{CommandLimits, Datacenter, Qm, VmConfig, VmList, pmxcfs};
 use vm_autoscale_record::{EventLog, journal};
 
-/// The reason why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OfflineError {
     #[error("{0}")]
@@ -41,7 +40,6 @@ pub(crate) enum OfflineError {
     Failed(String),
 }
 
-/// Pauses `scope`.
 pub(crate) async fn pause(
     layout: &Layout,
     scope: PauseScope,
@@ -64,7 +62,6 @@ pub(crate) async fn pause(
     paused.map_err(|problem| OfflineError::Failed(problem.message))
 }
 
-/// Ends the pause of `scope`.
 pub(crate) async fn resume(layout: &Layout, scope: PauseScope) -> Result<Resumed, OfflineError> {
     let _lock = NodeLock::take(layout)?;
     let node = node(layout)?;

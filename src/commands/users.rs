@@ -101,7 +101,6 @@ impl Users {
     }
 }
 
-/// The reason why the settings were not changed.
 struct NotChanged(ApiProblem);
 
 impl From<Denied> for NotChanged {

@@ -33,7 +33,6 @@ pub(super) struct Configuration {
     pub(super) settings: Arc<Settings>,
     /// The digest of `settings`, for the report to the other nodes.
     pub(super) digest: String,
-    /// The notification channels.
     pub(super) notify: notify::Settings,
     /// The reason why the present files are not active, if they are not.
     pub(super) rejected: Option<String>,
@@ -50,7 +49,6 @@ pub(super) struct Configuration {
 }
 
 impl Configuration {
-    /// Reads the configuration.
     pub(super) async fn open(layout: &Layout, keeps: bool) -> Result<Self, DaemonError> {
         let mut watcher = BlockingWorker::new(Mounted::new(layout.clone()));
         let known = match watcher.read(FIRST_READ_LIMIT, read_cluster_settings).await {

@@ -155,7 +155,6 @@ impl EventSinks {
         }
     }
 
-    /// Replaces the notification channels.
     pub(super) fn reload(&mut self, settings: &notify::Settings) {
         if self.notifier.is_some() {
             self.enqueue(WriterTask::Reload(settings.clone()));

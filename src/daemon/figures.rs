@@ -22,7 +22,6 @@ const WHY_MAX: usize = 200;
 pub(super) struct FailureLog(Arc<Mutex<BTreeMap<Boundary, Failures>>>);
 
 impl FailureLog {
-    /// Counts a failure.
     pub(super) fn count(&self, boundary: Boundary, why: &str) {
         let now = clock::now();
         // The map is consistent even after a panic.
@@ -37,7 +36,6 @@ impl FailureLog {
         failures.why = sanitize(why, WHY_MAX);
     }
 
-    /// All failures.
     pub(super) fn all(&self) -> BTreeMap<Boundary, Failures> {
         let all = lock(&self.0);
         all.clone()

@@ -56,7 +56,6 @@ const STOP_WITHIN: Duration = Duration::from_secs(20);
 /// The longest wait for a change: a little more than the time limit of one `qm set`. `TimeoutStopSec` of the unit is longer.
 const LONGEST_CHANGE: Duration = Duration::from_secs(130);
 
-/// The mode of the daemon.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Options {
     /// Make one decision, then end.
@@ -65,10 +64,8 @@ pub struct Options {
     pub dry_run: bool,
 }
 
-/// The reason why the daemon cannot run.
 #[derive(Debug, thiserror::Error)]
 pub enum DaemonError {
-    /// The configuration is unusable.
     #[error("{0}")]
     Config(#[from] config::LoadError),
     /// A condition of the node without which the daemon cannot work, such as an unknown node name.

@@ -34,7 +34,6 @@ impl PastPeaks {
         }
     }
 
-    /// Forgets the VMs that do not exist.
     pub(super) fn retain_vms(&mut self, exists: impl Fn(VmId) -> bool) {
         self.read.retain(|(vm, _)| exists(*vm));
     }

@@ -73,7 +73,6 @@ impl Programs {
         workers.any(|worker| worker.answers().len() < worker.question_count)
     }
 
-    /// Whether any program is in use.
     pub(super) fn any_in_use(&self) -> bool {
         !self.workers.is_empty()
     }
@@ -87,7 +86,6 @@ impl Programs {
         self.workers.retain(|program, _| named.contains(program));
     }
 
-    /// Removes the answers about VMs that no longer exist.
     pub(super) fn retain_vms(&self, exists: impl Fn(VmId) -> bool) {
         for worker in self.workers.values() {
             worker.answers().retain(|(vm, _), _| exists(*vm));

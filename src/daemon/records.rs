@@ -360,7 +360,6 @@ impl Records {
         }
     }
 
-    /// Forgets the guests that do not exist.
     pub(super) fn retain_vms(&mut self, exists: impl Fn(VmId) -> bool) {
         self.last.retain(|(vm, _), _| exists(*vm));
     }

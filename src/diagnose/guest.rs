@@ -21,7 +21,6 @@ use vm_autoscale_preparation::Conflict;
 use vm_autoscale_pve::{Datacenter, StartNode, VmConfig, VmList, pmxcfs};
 use vm_autoscale_record::{State, VmState};
 
-/// The findings about one VM.
 #[derive(Serialize, schemars::JsonSchema)]
 pub(crate) struct VmFindings {
     pub(crate) vmid: VmId,

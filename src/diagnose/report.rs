@@ -20,7 +20,6 @@ use vm_autoscale_pve::packages::hibernation_warning;
 use vm_autoscale_pve::{CommandLimits, Datacenter, Pvesh, VmConfig, VmList, pmxcfs};
 use vm_autoscale_record::State;
 
-/// All findings.
 #[derive(Serialize, schemars::JsonSchema)]
 #[schemars(rename = "Report")]
 pub(crate) struct DoctorReport {

@@ -65,7 +65,6 @@ pub(crate) struct SelfTestReport {
     pub(crate) steps: Vec<SelfTestStep>,
 }
 
-/// One step of the self-test.
 #[derive(Debug, Serialize, schemars::JsonSchema)]
 pub(crate) struct SelfTestStep {
     pub(crate) name: &'static str,
@@ -73,7 +72,6 @@ pub(crate) struct SelfTestStep {
     pub(crate) message: String,
 }
 
-/// The result of one step of the self-test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum StepResult {

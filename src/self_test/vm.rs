@@ -18,7 +18,6 @@ use vm_autoscale_model::{EXCLUDING_TAG, Finding, Mib, NodeName, Subject, VmId};
 use vm_autoscale_pve::virtio_mem::{Device, USUAL_ADDRESS_BITS};
 use vm_autoscale_pve::{CommandLimits, Members, VmConfig, VmList, command, error, pmxcfs};
 
-/// The memory of the test VM.
 pub(crate) const MEMORY: Mib = Mib(1024);
 /// Far from the next free VMID, for which an admin can have prepared permissions and firewall rules: `qm destroy` deletes
 /// those (API2/Qemu.pm: destroy_vm).

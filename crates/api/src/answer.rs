@@ -19,13 +19,11 @@ use vm_autoscale_model::{
 pub enum CommandResult {
     /// The agent is paused and changes no VM.
     Paused(Paused),
-    /// The pause was ended.
     Resumed(Resumed),
     /// The configuration was read again.
     Reloaded(Reloaded),
     /// The changes were made; each has its outcome.
     Applied(Vec<ChangeResult>),
-    /// The VM is managed.
     Managed(Box<Managed>),
     /// The settings of `prepare` were applied, or only shown.
     Prepared(Box<Prepared>),
@@ -33,7 +31,6 @@ pub enum CommandResult {
     SizesSet(SizesSet),
     /// The VM is no longer managed.
     Released(Released),
-    /// The release was cancelled.
     ReleaseCancelled(Cancelled),
     /// The request to release a VM is stored for the agent of its node.
     ReleaseRequested(ReleaseRequested),
@@ -54,7 +51,6 @@ pub enum CommandResult {
 pub struct MemoryHeld {
     /// The guest that is to start, if one was named.
     pub vmid: Option<VmId>,
-    /// The memory.
     pub memory: Mib,
     /// The time at which the agent stops holding the memory, unless the guest starts before.
     pub until: Moment,
@@ -63,7 +59,6 @@ pub struct MemoryHeld {
 /// The hints that are valid for a VM after the command.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Hinted {
-    /// The VM.
     pub vmid: VmId,
     /// All valid hints.
     pub hints: Vec<Hint>,
@@ -75,7 +70,6 @@ pub struct Hinted {
 /// The limits that users set for a VM, and the ranges in which they can.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct LimitsSet {
-    /// The VM.
     pub vmid: VmId,
     /// The limits that are valid.
     pub limits: UserLimits,
@@ -86,7 +80,6 @@ pub struct LimitsSet {
 /// The pause that is active after the command.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Paused {
-    /// The pause.
     pub pause: Pause,
     /// The error of the node's disk, if the pause is only in memory and ends with a reboot of the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -96,7 +89,6 @@ pub struct Paused {
 /// The end of a pause.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Resumed {
-    /// Whether there was a pause.
     pub was_paused: bool,
     /// The pause that is still active: that of the cluster if the node was resumed, or that of the node if the
     /// cluster was resumed.
@@ -113,12 +105,9 @@ pub struct Reloaded {
 /// A VM that opted in.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Managed {
-    /// The VM.
     pub vmid: VmId,
-    /// Whether the guest is a VM or a container.
     #[serde(default)]
     pub kind: GuestKind,
-    /// The profile of the VM.
     pub profile: String,
     /// The command line that opted the VM in; `None` if it was already managed with this profile.
     pub command: Option<String>,
@@ -133,17 +122,14 @@ pub struct Managed {
     pub earlier_limits: Option<AdminLimits>,
 }
 
-/// A release that was cancelled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, schemars::JsonSchema)]
 pub struct Cancelled {
-    /// The VM.
     pub vmid: VmId,
 }
 
 /// A stored request to release a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct ReleaseRequested {
-    /// The VM.
     pub vmid: VmId,
     /// The node that has the VM now.
     pub node: NodeName,
@@ -194,7 +180,6 @@ pub enum ProblemCode {
 }
 
 impl ProblemCode {
-    /// The HTTP status.
     pub fn status(self) -> u16 {
         match self {
             Self::BadRequest => 400,
@@ -259,7 +244,6 @@ impl From<HistoryError> for ApiProblem {
 }
 
 impl ApiProblem {
-    /// A problem with the sentence `message`.
     pub fn new(code: ProblemCode, message: impl Into<String>) -> Self {
         Self {
             message: message.into(),
@@ -292,7 +276,6 @@ impl ApiProblem {
         Self::new(ProblemCode::Unavailable, why)
     }
 
-    /// The problem with the invalid field `name`.
     pub fn field(name: &str, why: String) -> Self {
         Self {
             errors: BTreeMap::from([(name.to_owned(), why.clone())]),

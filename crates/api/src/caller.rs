@@ -9,7 +9,6 @@ use crate::access::{Access, AccessError, Credential, Right};
 use crate::route::DaemonChecks;
 use vm_autoscale_model::{Actor, VmId};
 
-/// The sender of a request.
 #[derive(Debug, Clone)]
 pub(crate) enum Caller {
     /// Root of this node, as reported by the kernel.
@@ -71,7 +70,6 @@ impl Caller {
         Ok(Self::User(credential, from))
     }
 
-    /// Checks that the caller has a permission.
     pub(crate) async fn require_right(
         &self,
         access: &Access,

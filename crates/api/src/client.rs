@@ -40,28 +40,22 @@ pub enum Reply<T> {
     Waiting(Waiting),
 }
 
-/// The reason why there is no valid response.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// No process listens on the socket.
     #[error(
         "the agent does not run on this node (no process listens on {}): `systemctl start vm-autoscale`, and see \
          `journalctl -u vm-autoscale`",
         .0.display()
     )]
     NoAgent(PathBuf),
-    /// The user has no permission to connect.
     #[error("{} may be used by root only", .0.display())]
     NotRoot(PathBuf),
-    /// The daemon did not respond in time.
     #[error("the agent did not answer within {} s: `systemctl status vm-autoscale`", .0.as_secs())]
     Silent(Duration),
     /// The connection was closed early, or the response is invalid.
     #[error("the agent's answer on {} cannot be used: {why}", socket.display())]
     Broken {
-        /// The socket.
         socket: PathBuf,
-        /// The reason.
         why: String,
     },
     /// The daemon refused the request, or the command failed.
@@ -70,7 +64,6 @@ pub enum ClientError {
 }
 
 impl Client {
-    /// The client of the daemon that listens on `socket`.
     pub fn new(socket: PathBuf) -> Self {
         Self { socket }
     }

@@ -36,7 +36,6 @@ const STREAMS: usize = 32;
 /// The largest number of concurrent processes that create reports.
 const REPORTS: usize = 2;
 
-/// The data that all connections share.
 pub(crate) struct ServerContext {
     commands: mpsc::Sender<Request>,
     pub(crate) state: watch::Receiver<Option<Arc<State>>>,
@@ -48,9 +47,7 @@ pub(crate) struct ServerContext {
     pub(crate) last_report: LastReport,
     /// The guests of the cluster at the last reading of their list.
     last_guests: Mutex<Option<BTreeSet<VmId>>>,
-    /// The slots for event streams.
     pub(crate) streams: Arc<Semaphore>,
-    /// The slots for processes that create reports.
     reports: Semaphore,
     /// The slot for reading from the disk. There is only one, because the runtime has few threads that may block, and
     /// the tick needs them.

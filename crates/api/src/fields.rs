@@ -13,7 +13,6 @@ use serde_json::{Map, Value};
 use crate::answer::{ApiProblem, ProblemCode};
 use vm_autoscale_model::{VmId, sanitize};
 
-/// The input of a route that has none.
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(crate) struct NoFields {}
 
@@ -49,7 +48,6 @@ pub(crate) fn number<'de, D: Deserializer<'de>>(text: D) -> Result<Option<u64>, 
     number.map_err(|_| D::Error::custom("expected a whole number"))
 }
 
-/// The VM with the number `id`.
 pub(crate) fn parse_vm(id: &str) -> Result<VmId, ApiProblem> {
     id.parse()
         .map_err(|e| ApiProblem::field("vmid", format!("{e}")))

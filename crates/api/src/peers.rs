@@ -47,16 +47,13 @@ const PASSED: [HeaderName; 7] = [
     HeaderName::from_static("x-timestamp"),
 ];
 
-/// A request to the agent of another node.
 #[derive(Debug, Clone)]
 pub struct PeerRequest {
-    /// The method.
     pub method: Method,
     /// The path with the query.
     pub path: String,
     /// The headers, with the caller's credential.
     pub headers: HeaderMap,
-    /// The body.
     pub body: Bytes,
 }
 
@@ -102,7 +99,6 @@ impl Peers for () {
 /// Data from the samples of all nodes that answered.
 #[derive(Debug, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct FromAllNodes<T> {
-    /// The data.
     #[serde(flatten)]
     pub data: T,
     /// The nodes whose part is not in the data.

@@ -15,15 +15,12 @@ use crate::answer::{ApiProblem, ProblemCode, Waiting};
 use vm_autoscale_model::lock;
 use vm_autoscale_record::State;
 
-/// The content type of an event stream.
 pub(crate) const EVENT_STREAM: &str = "text/event-stream";
-/// The type of comma-separated values.
 pub(crate) const CSV: &str = "text/csv; charset=utf-8";
 
 /// The seconds in `Retry-After` if another node has refused a request without naming a time.
 const RETRY: u64 = 5;
 
-/// The result of a handler.
 pub(crate) type ApiResult = Result<ApiResponse, ApiProblem>;
 
 /// A response before its conversion to HTTP.

@@ -16,9 +16,7 @@ use crate::response::ApiResult;
 use vm_autoscale_model::schema::Definitions;
 use vm_autoscale_model::{Command, NodeName, Resource, VmId};
 
-/// The privilege for changing the CPU of a guest.
 pub(crate) const CPU: &str = "VM.Config.CPU";
-/// The privilege for changing the memory of a guest.
 pub(crate) const MEMORY: &str = "VM.Config.Memory";
 /// The privileges for an opt-in together with `prepare`.
 const MANAGE_AND_PREPARE: &[&str] = &["VM.Config.Options", CPU, MEMORY, "VM.Config.HWType"];

@@ -36,7 +36,6 @@ pub(crate) struct SocketPeer {
 /// The routes of one path.
 type Methods = Vec<&'static Route>;
 
-/// The router for all routes of the API.
 pub(crate) fn router(shared: ServerContext) -> Router {
     let mut paths: BTreeMap<String, (GuestKind, Methods)> = BTreeMap::new();
     for route in ROUTES.iter() {

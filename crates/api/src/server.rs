@@ -58,9 +58,7 @@ content-length: 67\r\n\r\n{\"message\":\"too many connections, try again\",\"cod
 pub struct Request {
     /// The number of the request, unique on the node.
     pub id: u64,
-    /// The requested command.
     pub command: Command,
-    /// The sender of the command.
     pub by: Actor,
     /// The rights of the sender that the daemon checks itself.
     pub rights: CallerRights,
@@ -82,9 +80,7 @@ pub struct Server {
 
 /// The data sources of the API besides the state.
 pub struct Sources {
-    /// This node.
     pub node: NodeName,
-    /// The permission check.
     pub access: Access,
     /// The directory of events and samples.
     pub data: PathBuf,

@@ -13,7 +13,6 @@ pub type SizeHistory = Vec<(i64, f64)>;
 pub struct Grid {
     /// The smallest size, in cores or mebibytes.
     pub min: f64,
-    /// The largest size.
     pub max: f64,
     /// The difference between two sizes. Each size is a multiple of it.
     pub grain: f64,
@@ -57,7 +56,6 @@ impl Grid {
         }
     }
 
-    /// The largest size.
     pub fn top(&self) -> f64 {
         self.stops().stop_at_most(Size(self.max)).0
     }
@@ -86,7 +84,6 @@ pub struct Bill {
     pub unmet: f64,
     /// The hours in which the need was above the allocation.
     pub short: f64,
-    /// The number of changes.
     pub changes: usize,
     /// The number of shortages.
     pub spells: usize,

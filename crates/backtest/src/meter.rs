@@ -27,7 +27,6 @@ pub struct Meter<'a> {
 }
 
 impl<'a> Meter<'a> {
-    /// A meter at the start of `demand`.
     pub fn new(demand: &'a Demand) -> Self {
         Self {
             demand,

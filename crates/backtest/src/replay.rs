@@ -41,16 +41,11 @@ const LONGEST_CALM_SPAN: Duration = Duration::from_secs(25 * 60);
 /// measures for three.
 const SETTLES: Duration = Duration::from_secs(5);
 
-/// The settings of a backtest.
 #[derive(Debug, Clone, Copy)]
 pub struct Replay<'a> {
-    /// VM or container.
     pub kind: GuestKind,
-    /// The resource of the need.
     pub resource: Resource,
-    /// The node's settings.
     pub settings: &'a Settings,
-    /// The VM's settings.
     pub own: &'a VmSettings,
     /// The start of the need, for the windows of a schedule.
     pub begin: Moment,

@@ -81,7 +81,6 @@ impl SizingMethod {
 /// The comparison of all ways for one resource, of one VM or of all VMs.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Comparison {
-    /// The resource.
     pub resource: Resource,
     /// The sums of each way that is known.
     pub bills: BTreeMap<SizingMethod, Bill>,
@@ -180,7 +179,6 @@ pub struct Summary {
     /// The hours without data, which are not in `hours`.
     #[serde(serialize_with = "hours")]
     pub unknown_hours: f64,
-    /// The comparison for CPU.
     pub cpu: Comparison,
     /// The comparison for memory, if the history has memory.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -210,7 +208,6 @@ pub struct VmReport {
     /// The methods after `prepare` and a power cycle.
     #[serde(rename = "levers_after_prepare")]
     pub methods_after_prepare: Vec<Method>,
-    /// The maximum number of cores.
     pub max_cores: f64,
     /// The maximum memory, if the history has memory.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -223,7 +220,6 @@ pub struct VmReport {
     #[serde(serialize_with = "seconds")]
     #[schemars(with = "Vec<(f64, f64)>")]
     pub memory: SizeHistory,
-    /// The totals.
     pub summary: Summary,
     /// The allocations of CPU and of memory with `shrink: always`, for charts.
     #[serde(skip)]
@@ -274,7 +270,6 @@ pub struct BacktestReport {
 }
 
 impl BacktestReport {
-    /// The report with the totals of `vms`.
     pub fn from_vms(vms: Vec<VmReport>, mut notes: Vec<String>) -> Self {
         let mut total = Summary {
             hours: 0.0,

@@ -295,7 +295,6 @@ fn renew<T>(reading: &mut Reading<T>, now: Moment) {
     }
 }
 
-/// The method of a resource of a guest of this kind, with these settings.
 pub(super) fn method(of: (GuestKind, Resource), own: &VmSettings) -> Option<Method> {
     match of {
         (_, Resource::Cpu) if own.cpu.method == CpuMethod::Off => None,

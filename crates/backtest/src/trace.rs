@@ -58,7 +58,6 @@ pub struct Trace {
     pub name: String,
     /// The start. If the file does not count seconds since 1970, only the differences are meaningful.
     pub begin: Moment,
-    /// The maximum number of cores.
     pub max_cores: Cores,
     /// The maximum memory, if the trace has memory.
     pub max_memory: Option<Mib>,
@@ -79,12 +78,10 @@ pub struct Demand {
     values: Vec<f64>,
 }
 
-/// One piece of a [`Demand`].
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Piece {
     /// The start, in milliseconds since the start of the trace.
     pub start: i64,
-    /// The end.
     pub end: i64,
     /// The need, in cores or mebibytes.
     pub value: f64,
@@ -136,7 +133,6 @@ impl Demand {
                 .sum::<i64>()
     }
 
-    /// The piece `index`.
     pub fn piece(&self, index: usize) -> Option<Piece> {
         Some(Piece {
             start: *self.starts.get(index)?,
@@ -156,7 +152,6 @@ impl Demand {
         (first..).map_while(|index| self.piece(index))
     }
 
-    /// The largest amount.
     pub fn peak(&self) -> f64 {
         self.values.iter().copied().fold(0.0, f64::max)
     }

@@ -142,7 +142,6 @@ impl Harness {
         self.learned.record_outcome(&done);
     }
 
-    /// The default profile.
     fn profile(&mut self) -> &mut VmSettings {
         self.settings.profiles.get_mut("default").unwrap()
     }

@@ -9,7 +9,6 @@ pub(crate) struct Usage {
     pub(crate) samples: Vec<Sample>,
     /// The time of the last measurement.
     pub(crate) read: Moment,
-    /// Whether the guest shows a shortage.
     pub(crate) under_pressure: bool,
     /// See [`crate::policy::Observation::waiting`].
     pub(crate) waiting: Option<Cores>,

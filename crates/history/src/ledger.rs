@@ -28,11 +28,8 @@ use vm_autoscale_model::{
 /// The resource use of one VM under one plan.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Line {
-    /// The node.
     pub node: NodeName,
-    /// The number of the VM.
     pub vmid: VmId,
-    /// VM or container.
     pub kind: GuestKind,
     /// The last known name of the VM.
     pub name: String,
@@ -59,7 +56,6 @@ pub struct Line {
     /// The last day of the line.
     #[schemars(with = "vm_autoscale_model::schema::Date")]
     pub to: Date,
-    /// The sums.
     #[serde(flatten)]
     pub total: Total,
     /// The keys that a later version on another node has added. They are passed on.
@@ -82,7 +78,6 @@ fn keys_beside_total<'de, D: Deserializer<'de>>(keys: D) -> Result<Map<String, V
 /// The sums of a line or of a ledger.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Total {
-    /// The resource use.
     #[serde(flatten)]
     pub used: Consumption,
     /// Seconds in which the VM ran, and its CPU and its memory were known.
@@ -476,7 +471,6 @@ fn rounded(cost: i128) -> Money {
 }
 
 impl Total {
-    /// The sum of `lines`.
     fn of<'a>(lines: impl IntoIterator<Item = &'a Line>) -> Self {
         let mut total = Self {
             cost: Some(Money(0)),

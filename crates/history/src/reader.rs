@@ -11,21 +11,16 @@ use super::usage::Row;
 use vm_autoscale_host::clock;
 use vm_autoscale_model::{Moment, VmId};
 
-/// The reason why the database could not be queried.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
     /// The agent has not created the database yet.
     #[error("{} does not exist: a running agent creates it within a minute", .0.display())]
     Missing(PathBuf),
-    /// A newer version of the agent wrote the database.
     #[error("{} was written by a newer version of vm-autoscale", .0.display())]
     Newer(PathBuf),
-    /// SQLite cannot read it.
     #[error("{} cannot be read: {why}", path.display())]
     Unreadable {
-        /// The database.
         path: PathBuf,
-        /// The error of SQLite.
         why: rusqlite::Error,
     },
     /// The database has no samples of the VM.
@@ -47,7 +42,6 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Opens the database `path`.
     pub fn open(path: &Path) -> Result<Self, HistoryError> {
         if matches!(path.try_exists(), Ok(false)) {
             return Err(HistoryError::Missing(path.to_owned()));

@@ -21,7 +21,6 @@ const MOST: i64 = 20_000;
 /// The samples of one VM. The value at index `i` is for the span that starts `i × step` seconds after `from`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Series {
-    /// The number of the VM.
     pub vmid: VmId,
     /// The start of the first span.
     pub from: Moment,

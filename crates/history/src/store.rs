@@ -72,7 +72,6 @@ impl From<&VmView> for Guest {
 }
 
 impl Guest {
-    /// The guest with this number and `uuid`.
     pub fn new(vmid: VmId, kind: GuestKind, uuid: Option<String>, name: &VmName) -> Self {
         let name = name.to_string();
         Self {
@@ -111,7 +110,6 @@ pub(super) struct Batch {
     pub(super) rows: Vec<(Guest, Row)>,
 }
 
-/// The reason why the database cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum StoreError {
     #[error(

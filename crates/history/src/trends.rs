@@ -22,16 +22,11 @@ const AHEAD_DAYS: f64 = 365.0;
 const SIZE_DAYS: i64 = 35;
 const MONTH_DAYS: f64 = 365.25 / 12.0;
 
-/// The trends of one VM.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Trends {
-    /// The number of the VM.
     pub vmid: VmId,
-    /// VM or container.
     pub kind: GuestKind,
-    /// The CPU.
     pub cpu: Trend,
-    /// The memory.
     pub memory: Trend,
     /// The months in UTC, oldest first.
     pub months: Vec<Month>,
@@ -45,7 +40,6 @@ pub struct Trend {
     pub unit: String,
     /// The growth per month of the need of a busy day: the median slope between all pairs of the last 90 days.
     pub growth_per_month: Option<f64>,
-    /// The maximum of the VM.
     pub max: Option<f64>,
     /// The date on which a busy day needs the maximum if the growth continues; `None` if this is more than a year
     /// ahead.
@@ -75,7 +69,6 @@ pub struct FixedSize {
     pub had: f64,
 }
 
-/// One month of a VM.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Month {
     /// The month, such as `2026-11`.

@@ -29,7 +29,6 @@ pub enum SendResult {
     Delivered,
     /// A later attempt may succeed.
     Retry {
-        /// The failure.
         why: String,
         /// The wait that the server requests.
         #[serde(serialize_with = "vm_autoscale_model::seconds::optional::serialize")]
@@ -40,12 +39,10 @@ pub enum SendResult {
     },
     /// Attempts fail until an admin corrects the settings: a wrong token, a wrong address.
     Refused {
-        /// The failure.
         why: String,
     },
     /// The server rejects the message. The message or the settings can be at fault.
     Rejected {
-        /// The failure.
         why: String,
     },
 }
@@ -75,7 +72,6 @@ impl SendResult {
 /// The node that sends the messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeContext {
-    /// The node's name.
     pub node: NodeName,
     /// The root directory for programs: `/`, except for tests, the demo and a rescue system.
     pub root: PathBuf,
@@ -112,7 +108,6 @@ pub(super) struct Attempt<'a> {
 #[strum_discriminants(name(Type), vis(pub(super)), strum(serialize_all = "lowercase"))]
 #[strum_discriminants(derive(strum::IntoStaticStr, strum::VariantArray))]
 pub enum Kind {
-    /// A Gotify server.
     Gotify(Gotify),
     /// E-mail.
     Smtp(Smtp),

@@ -19,7 +19,6 @@ use vm_autoscale_model::Severity;
 /// Gotify knows the priorities 0 to 10 (<https://gotify.net/docs/>, Android: 8 and more wake the phone).
 const PRIORITY: RangeInclusive<u32> = 0..=10;
 
-/// A Gotify server.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Gotify {
     /// The server's address, without `/message`.
@@ -30,7 +29,6 @@ pub struct Gotify {
     pub priority: Option<u32>,
     /// Additional headers, for example for a reverse proxy.
     pub headers: BTreeMap<String, SecretSource>,
-    /// The HTTP settings.
     pub http: Http,
 }
 

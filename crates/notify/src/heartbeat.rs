@@ -35,9 +35,7 @@ const WHAT: &str = "notify-heartbeat";
 pub struct Heartbeat {
     /// The address, which usually contains a secret.
     pub url: SecretSource,
-    /// The time between two calls.
     pub every: Duration,
-    /// The HTTP settings.
     pub http: Http,
 }
 

@@ -68,7 +68,6 @@ impl Serialize for Address {
     }
 }
 
-/// The HTTP settings of a channel.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Http {
     /// Additional trusted certificates in PEM.
@@ -78,7 +77,6 @@ pub struct Http {
 }
 
 impl Http {
-    /// Reads the HTTP keys of a channel.
     pub(super) fn read(section: &mut Section<'_>) -> Self {
         Self {
             ca_file: section.get("ca_file"),
@@ -103,7 +101,6 @@ fn fault(url: &Url) -> Option<&'static str> {
     }
 }
 
-/// The configured headers.
 pub(super) async fn headers(
     configured: &BTreeMap<String, SecretSource>,
     secrets: &mut Secrets<'_>,

@@ -66,7 +66,6 @@ use vm_autoscale_model::Event;
 /// The name of the heartbeat in `notify-test`. A channel cannot have this name.
 pub const HEARTBEAT: &str = "heartbeat";
 
-/// There is no channel with this name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("there is no notification channel {name:?}; {known}")]
 pub struct UnknownChannel {

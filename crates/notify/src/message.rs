@@ -57,14 +57,11 @@ pub struct Message {
     pub dropped: BTreeMap<Severity, u32>,
 }
 
-/// One event of a message.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct MessageEvent {
     /// The number of the event: the same for each attempt, also after a restart.
     pub id: u64,
-    /// The topic.
     pub topic: Topic,
-    /// The severity.
     pub severity: Severity,
     /// The event in one line.
     pub headline: String,

@@ -26,10 +26,8 @@ use vm_autoscale_model::{Event, EventKind, Moment, lock};
 /// Event numbers for each millisecond. Numbers contain the time, so that they are unique over restarts.
 const PER_MILLISECOND: u64 = 1_000;
 
-/// Sends events through the notification channels.
 pub struct Notifier(Arc<NotifierContext>);
 
-/// The data that all channels share.
 pub(super) struct NotifierContext {
     pub(super) context: NodeContext,
     spool_dir: PathBuf,
@@ -55,7 +53,6 @@ struct Channel {
 pub(super) struct ChannelState {
     pub(super) name: String,
     outbox: Mutex<Outbox>,
-    /// Wakes the task.
     pub(super) wake: Notify,
 }
 

@@ -19,7 +19,6 @@ pub struct Preset {
     max_text: Option<usize>,
 }
 
-/// All presets.
 const PRESETS: [Preset; 6] = [NTFY, SLACK, DISCORD, TEAMS, TELEGRAM, PUSHOVER];
 
 /// ntfy, "publish as JSON" (<https://docs.ntfy.sh/publish/#publish-as-json>). Messages over 4,096 bytes become
@@ -96,7 +95,6 @@ const PUSHOVER: Preset = Preset {
 };
 
 impl Preset {
-    /// The preset of this name.
     pub fn named(name: &str) -> Option<&'static Self> {
         PRESETS.iter().find(|preset| preset.name == name)
     }

@@ -48,7 +48,6 @@ pub(super) struct Item {
     /// Whether the event is kept over a restart.
     #[serde(skip, default = "important_by_default")]
     pub(super) important: bool,
-    /// The event.
     pub(super) event: Arc<Event>,
 }
 
@@ -75,7 +74,6 @@ pub(super) struct Batch {
 pub(super) struct StoredQueue {
     /// The events of the message that was being sent.
     pub(super) sending: Vec<Item>,
-    /// Events that wait.
     pub(super) waiting: Vec<Item>,
     /// Problems that were reported and have not ended.
     pub(super) open: BTreeSet<Problem>,
@@ -86,7 +84,6 @@ pub(super) struct StoredQueue {
     pub(super) since: Vec<Item>,
 }
 
-/// The next action.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Next {
     /// Nothing waits.
@@ -97,7 +94,6 @@ pub(super) enum Next {
     Send(Batch),
 }
 
-/// A change in a channel's health.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum HealthChange {
     /// The channel fails, with the reason. Reported once.

@@ -28,7 +28,6 @@ const LONGEST: u64 = 16 * 1024;
 pub struct Secret(String);
 
 impl Secret {
-    /// A secret with this text.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }
@@ -66,20 +65,15 @@ pub enum SecretSource {
 /// A secret that could not be read. The message names the source and never shows the content.
 #[derive(Debug, thiserror::Error)]
 enum SecretError {
-    /// The file could not be read.
     #[error("the secret in {} cannot be read: {source}", .file.display())]
     Unreadable {
-        /// The file.
         file: PathBuf,
-        /// The cause.
         source: io::Error,
     },
     /// The content of the file is not a secret.
     #[error("the secret in {} {why}", .file.display())]
     Unusable {
-        /// The file.
         file: PathBuf,
-        /// The fault.
         why: &'static str,
     },
     /// The service has no credentials.

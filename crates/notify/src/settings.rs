@@ -13,7 +13,6 @@ use vm_autoscale_model::{Moment, Severity, Topic, VmId, Zone};
 /// The section `notify`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Settings {
-    /// The channels by name.
     pub channels: BTreeMap<String, ChannelSettings>,
     /// The URL that the agent calls while it is healthy.
     pub heartbeat: Option<Heartbeat>,
@@ -52,7 +51,6 @@ impl Default for Settings {
     }
 }
 
-/// One channel.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct ChannelSettings {
     /// The events that the channel accepts.
@@ -63,7 +61,6 @@ pub struct ChannelSettings {
     pub timeout: Duration,
     /// Templates that replace the built-in texts.
     pub templates: Templates,
-    /// The channel type with its settings.
     #[serde(flatten)]
     pub kind: Kind,
 }

@@ -26,14 +26,11 @@ type Transport = AsyncSmtpTransport<Tokio1Executor>;
 
 const PORT: RangeInclusive<u32> = 1..=65_535;
 
-/// E-mail by SMTP.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Smtp {
     /// The server's name or address. `localhost` is the Postfix of the node.
     pub server: String,
-    /// The port.
     pub port: u16,
-    /// The encryption of the connection.
     pub tls: SmtpTls,
     /// Name and password, if the server requires a login.
     pub login: Option<Login>,
@@ -41,7 +38,6 @@ pub struct Smtp {
     pub ehlo: Option<String>,
     /// The sender; `None` means `vm-autoscale` at the name in `EHLO`.
     pub from: Option<String>,
-    /// The recipients.
     pub to: Vec<String>,
     /// Additional trusted certificates in PEM.
     pub ca_file: Option<PathBuf>,
@@ -73,12 +69,9 @@ impl SmtpTls {
     }
 }
 
-/// Name and password.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Login {
-    /// The name.
     pub username: String,
-    /// The password.
     pub password: SecretSource,
 }
 

@@ -24,7 +24,6 @@ const LARGE: u64 = 1 << 20;
 /// The shortest time between two warnings that the file cannot be written.
 const WARN_EVERY: Duration = Duration::from_secs(3600);
 
-/// One line of the file.
 #[derive(Serialize, Deserialize)]
 struct Line {
     #[serde(flatten)]

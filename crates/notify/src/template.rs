@@ -49,7 +49,6 @@ impl From<TemplateError> for SendResult {
     }
 }
 
-/// Renders `source` with `values`.
 pub(super) fn render(
     source: &str,
     makes: TemplateFormat,

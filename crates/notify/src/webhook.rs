@@ -37,18 +37,14 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'~')
     .remove(b':');
 
-/// A webhook.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Webhook {
     /// The address, which contains a secret for many services. `{{ fields.NAME }}` in it stands for that field.
     pub url: SecretSource,
     /// A parameter that the service needs. It is added to the address, unless that has it.
     pub parameter: Option<(&'static str, &'static str)>,
-    /// The method of the request.
     pub method: HttpMethod,
-    /// Headers.
     pub headers: BTreeMap<String, SecretSource>,
-    /// The content type of the body.
     pub content_type: String,
     /// The template of the body; `None` sends the message as JSON with all fields.
     pub body: Option<String>,
@@ -59,19 +55,15 @@ pub struct Webhook {
     pub max_text: Option<usize>,
     /// The signature of the body.
     pub signature: Option<Signature>,
-    /// The HTTP settings.
     pub http: Http,
 }
 
-/// The method of a webhook.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "UPPERCASE")]
 #[derive(strum::IntoStaticStr, strum::VariantArray)]
 #[strum(serialize_all = "UPPERCASE")]
 pub enum HttpMethod {
-    /// POST.
     Post,
-    /// PUT.
     Put,
     /// GET, without a body.
     Get,
@@ -82,7 +74,6 @@ pub enum HttpMethod {
 pub struct Signature {
     /// The key.
     pub secret: SecretSource,
-    /// The name of the header.
     pub header: String,
 }
 

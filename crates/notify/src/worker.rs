@@ -19,7 +19,6 @@ use vm_autoscale_model::{EventKind, Problem};
 /// The settings of a worker, and whether it must end.
 #[derive(Debug, Clone)]
 pub(super) struct WorkerControl {
-    /// The settings of the channel.
     pub(super) settings: ChannelSettings,
     /// Whether to send all waiting events with one attempt, and end.
     pub(super) finish: bool,

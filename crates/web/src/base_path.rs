@@ -8,7 +8,6 @@ use hyper::Uri;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BasePath(String);
 
-/// The reason why a text is no [`BasePath`].
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BasePathError {
     /// A browser would not send the path as it is written.

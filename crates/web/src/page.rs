@@ -203,7 +203,6 @@ pub(super) fn accepts_gzip(headers: &HeaderMap) -> bool {
     accepts.is_some_and(|accepts| accepts.split(',').any(|one| one.trim() == "gzip"))
 }
 
-/// Compresses `text` with gzip.
 pub(super) fn compress(text: &[u8], level: Compression) -> Bytes {
     let mut encoder = GzEncoder::new(Vec::new(), level);
     // Writing to a vector does not fail.

@@ -57,7 +57,6 @@ const GUARDS: [(&str, &str); 6] = [
     ("cross-origin-opener-policy", "same-origin"),
 ];
 
-/// The settings of the server.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The socket of the agent's API.
@@ -74,13 +73,11 @@ pub struct Options {
     pub base_path: BasePath,
 }
 
-/// The reason why the page cannot be served.
 #[derive(Debug, thiserror::Error)]
 pub enum WebError {
     /// The address is in use, or does not belong to this node.
     #[error("cannot listen on {0}: {1}")]
     Listen(SocketAddr, io::Error),
-    /// There is no usable certificate.
     #[error("there is no certificate for the page: {0}")]
     NoCertificate(String),
 }

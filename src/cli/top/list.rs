@@ -6,10 +6,8 @@ use ratatui::crossterm::event::KeyCode;
 
 use vm_autoscale_record::{ResourceState, VmState};
 
-/// The key by which the VMs are sorted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum SortKey {
-    /// By number.
     #[default]
     Number,
     /// By needed CPU, the largest first.
@@ -35,7 +33,6 @@ impl SortKey {
 /// The order and the filter.
 #[derive(Debug, Default)]
 pub(super) struct List {
-    /// The order.
     pub(super) order: SortKey,
     /// Only VMs whose number and name contain this.
     filter: String,
@@ -43,7 +40,6 @@ pub(super) struct List {
 }
 
 impl List {
-    /// The VMs that are listed.
     pub(super) fn listed<'a>(&self, vms: impl Iterator<Item = &'a VmState>) -> Vec<&'a VmState> {
         let filter = self.filter.to_lowercase();
         let is_listed = |vm: &&VmState| {
@@ -73,7 +69,6 @@ impl List {
         &self.filter
     }
 
-    /// Whether the user is typing the filter.
     pub(super) fn is_typing(&self) -> bool {
         self.typing
     }

@@ -8,7 +8,6 @@ use vm_autoscale_model::{GuestKind, ReleaseWarning, SizeOption, VmId};
 use vm_autoscale_observe::moved_balloon;
 use vm_autoscale_plans::{Refusal, Release, is_listed, may_online_vcpus};
 
-/// A finished release.
 #[derive(Debug)]
 pub(crate) struct ReleaseResult {
     pub(crate) released: Released,

@@ -54,7 +54,6 @@ const HAS_LEFT: &str = "has left this node: cancel the release on the node that 
 pub(crate) struct StoredRelease {
     /// The number of the command.
     pub(crate) id: u64,
-    /// The sender of the command.
     pub(crate) by: Actor,
     /// The time of the request.
     pub(crate) since: Moment,

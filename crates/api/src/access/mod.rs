@@ -50,7 +50,6 @@ pub struct Right {
 }
 
 impl Right {
-    /// A permission on a VM.
     pub fn on_vm(vm: VmId, privileges: &'static [&'static str]) -> Self {
         Self {
             path: format!("/vms/{vm}"),
@@ -68,7 +67,6 @@ impl Right {
         }
     }
 
-    /// A permission on a resource pool.
     pub fn on_pool(pool: &str, privileges: &'static [&'static str]) -> Self {
         Self {
             path: format!("/pool/{pool}"),
@@ -76,7 +74,6 @@ impl Right {
         }
     }
 
-    /// A permission on a node.
     pub fn on_node(node: &NodeName, privileges: &'static [&'static str]) -> Self {
         Self {
             path: format!("/nodes/{node}"),
@@ -86,7 +83,6 @@ impl Right {
         }
     }
 
-    /// A permission on the whole cluster.
     pub fn on_cluster(privileges: &'static [&'static str]) -> Self {
         Self {
             path: "/".to_owned(),
@@ -105,7 +101,6 @@ impl Right {
     }
 }
 
-/// The reason why a request is denied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AccessError {
     /// The header is not a credential of Proxmox VE, or a page of another server sent it.
@@ -115,24 +110,18 @@ pub enum AccessError {
     /// reveal which users exist.
     #[error("log in to Proxmox VE first")]
     Login,
-    /// The caller lacks privileges.
     #[error("needs {} on {path}", privileges.join(" and "))]
     Missing {
-        /// The missing privileges.
         privileges: Vec<&'static str>,
-        /// The path on which they are required.
         path: String,
     },
-    /// The permission is reserved for root@pam.
     #[error("only root@pam may do this")]
     OnlyRoot,
     /// The caller has no permission to see the VM. The response is the same as for a VM that does not exist.
     #[error("guest {0} is not managed")]
     Unseen(VmId),
-    /// Too many logins from the address were rejected.
     #[error("too many refused logins, try again in a minute")]
     TooMany,
-    /// Too many other requests wait for an answer of Proxmox VE.
     #[error("too many requests wait for Proxmox VE, try again")]
     Busy,
     /// Proxmox VE did not answer; with the reason.
@@ -156,7 +145,6 @@ pub struct Access {
 }
 
 impl Access {
-    /// Creates the permission check, which sends its requests to `pve`.
     pub fn new(pve: PveDaemon) -> Self {
         Self {
             pve,

@@ -68,7 +68,6 @@ enum Status {
     Resolved,
 }
 
-/// The result for one alert.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 struct AlertResult {
     fingerprint: String,
@@ -227,7 +226,6 @@ fn answer_to_sender(all: &[AlertResult], first: Option<ApiProblem>) -> ApiResult
     }
 }
 
-/// Reads the alerts of a request.
 fn read(body: &[u8]) -> Result<Vec<Value>, ApiProblem> {
     let refused = |why| ApiProblem::new(ProblemCode::BadRequest, why);
     let webhook: Webhook = serde_json::from_slice(body).map_err(|e| {

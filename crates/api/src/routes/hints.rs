@@ -57,7 +57,6 @@ pub(super) struct HintBody {
     name: String,
 }
 
-/// The hint for `vmid` in `body`.
 pub(super) fn hint(vmid: VmId, body: HintBody) -> Result<Command, ApiProblem> {
     let cpu = body.cpu.map(Amount::Cpu);
     let memory = body.memory.map(Amount::Memory);

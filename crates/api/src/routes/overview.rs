@@ -62,9 +62,7 @@ enum ReportAge {
 struct NodeSummary {
     node: NodeName,
     report: NeedReport,
-    /// The memory of the node.
     physical_mib: Option<Mib>,
-    /// The available memory of the node.
     available_mib: Option<Mib>,
     /// The further guests that fit on the node.
     #[serde(default)]

@@ -44,7 +44,6 @@ struct RangeQuery {
     step: Option<u64>,
 }
 
-/// The time range of a query for samples.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Range {
     from: Moment,

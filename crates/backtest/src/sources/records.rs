@@ -41,7 +41,6 @@ struct Recorded {
     /// The VM's settings, or those that it gets when it is opted in.
     own: VmSettings,
     config: VmConfig,
-    /// The configured options.
     configured: ConfiguredOptions,
 }
 

@@ -7,7 +7,6 @@ use super::{Options, TimeUnit, Unit, sar};
 /// The content of a column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
-    /// The usage of the guest.
     Usage(Resource),
     /// The size of the guest at that time.
     Size(Resource),

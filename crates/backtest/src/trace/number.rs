@@ -11,7 +11,6 @@ pub(super) enum Cell<'a> {
     Missing,
     /// A number such as `1,234`, while the decimal mark of the file is not known.
     Undecided,
-    /// Other text.
     Invalid,
 }
 

@@ -19,9 +19,7 @@ pub struct Options {
     pub memory_column: Option<String>,
     /// The unit of times that are numbers.
     pub time_unit: Option<TimeUnit>,
-    /// The unit of CPU.
     pub cpu_unit: Option<Unit>,
-    /// The unit of memory.
     pub memory_unit: Option<Unit>,
     /// The ceiling of CPU.
     pub max_cores: Option<Cores>,

@@ -51,7 +51,6 @@ static UNITS: [Definition; 14] = [
     define("TB", &[], MEMORY, 1e12 * BYTE),
 ];
 
-/// A unit of CPU or memory.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Unit(&'static Definition);
 
@@ -61,7 +60,6 @@ impl Unit {
         UNITS.iter().filter(fits).map(Self)
     }
 
-    /// The names of the units of `resource`.
     pub fn names(resource: Resource) -> Vec<&'static str> {
         Self::all(resource).map(Self::name).collect()
     }

@@ -7,7 +7,6 @@ use vm_autoscale_model::{
 /// The largest size that another node can give a VM.
 #[derive(Debug)]
 pub(crate) struct LargestFit<'a> {
-    /// The size.
     pub(crate) most: Size,
     /// The node with that capacity.
     pub(crate) node: &'a OtherNode,

@@ -36,9 +36,7 @@ pub(crate) struct UsableMethod {
     pub(crate) shrink_at_most: Size,
     /// The largest single scale-up.
     pub(crate) grow_at_most: Size,
-    /// The reason why the method cannot grow, if any.
     pub(crate) no_grow: Option<Reason>,
-    /// The reason why the method cannot shrink, if any.
     pub(crate) no_shrink: Option<Reason>,
 }
 
@@ -46,7 +44,6 @@ pub(crate) struct UsableMethod {
 const NEARLY_A_STEP: f64 = 0.999;
 
 impl UsableMethod {
-    /// Converts `size` to an amount of the resource that the method moves.
     pub(crate) fn amount(&self, size: Size) -> Amount {
         self.method.resource().amount(size)
     }

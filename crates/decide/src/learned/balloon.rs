@@ -187,7 +187,6 @@ impl BalloonState {
         self.target = Some(target);
     }
 
-    /// Stores a change of the agent.
     pub(crate) fn record_change(&mut self, done: &ChangeResult) {
         let change = &done.change;
         let (Amount::Memory(from), Amount::Memory(to), Some(seen)) =
@@ -401,7 +400,6 @@ impl BalloonState {
             .map_or(Duration::ZERO, |seen| now.since(seen.since))
     }
 
-    /// Who has set the target.
     pub(crate) fn set_by(&self) -> SetBy {
         self.target
             .as_ref()

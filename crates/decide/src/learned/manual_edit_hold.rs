@@ -36,7 +36,6 @@ impl ManualEditHold {
         }
     }
 
-    /// The end of the hold.
     fn until(self) -> Moment {
         self.at + Duration::from_millis(self.span_ms)
     }

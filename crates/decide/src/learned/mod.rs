@@ -47,7 +47,6 @@ const CLOCKS_AGREE: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Learned {
     version: u32,
-    /// The time of the last decision.
     #[serde(default)]
     decided: Moment,
     vms: BTreeMap<VmId, VmLearned>,
@@ -128,7 +127,6 @@ impl Learned {
         }
     }
 
-    /// The state of one resource of one VM, for an update.
     pub(super) fn state_mut(&mut self, vm: VmId, resource: Resource) -> &mut ResourceLearned {
         self.vms.entry(vm).or_default().state_mut(resource)
     }
@@ -344,7 +342,6 @@ impl Learned {
         }
     }
 
-    /// The time of the last decision.
     pub fn decided(&self) -> Moment {
         self.decided
     }
@@ -378,7 +375,6 @@ impl Learned {
         self.vms.insert(vm, later);
     }
 
-    /// The stored state of `vm`.
     pub fn vm_state(&self, vm: VmId) -> Option<&VmLearned> {
         self.vms.get(&vm)
     }

@@ -119,7 +119,6 @@ const LAST_AFTER_SKIPS: Duration = Duration::from_secs(30);
 struct ObservationTime {
     /// The total time in milliseconds.
     ms: u64,
-    /// The last measurement.
     last: Option<Moment>,
 }
 
@@ -200,7 +199,6 @@ impl ResourceLearned {
         self.watched.last = Some(now);
     }
 
-    /// The time of the last measurement.
     pub(crate) fn last_measured(&self) -> Option<Moment> {
         self.watched.last
     }

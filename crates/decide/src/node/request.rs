@@ -26,11 +26,8 @@ impl Demand {
 /// The request of one VM for more of a resource.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Request {
-    /// The kind of the scale-up.
     pub(crate) demand: Demand,
-    /// The kind of the guest.
     pub(crate) kind: GuestKind,
-    /// The additional amount.
     pub(crate) extra: Size,
     /// The smallest step.
     pub(crate) grain: Size,

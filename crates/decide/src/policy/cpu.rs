@@ -35,7 +35,6 @@ const PER_REVERSAL: Duration = Duration::from_secs(30 * 60);
 /// The smallest step of a CPU method.
 const LEAST: Cores = Cores::milli(100);
 
-/// The state of the rule for one VM.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct CpuRule {
     window: PeakWindow,
@@ -48,7 +47,6 @@ pub(super) struct CpuRule {
 }
 
 impl CpuRule {
-    /// Adds the measurements and returns the wanted size.
     pub(super) fn want(&mut self, observation: &Observation<'_>) -> Want {
         let rule = Rule {
             window: WINDOW,

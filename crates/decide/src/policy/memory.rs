@@ -21,7 +21,6 @@ use vm_autoscale_model::{Mib, Moment, Reason, Size};
 use super::window::{Demand, PeakWindow, Rule};
 use super::{FULL, Observation, Want, clamp_size, with_headroom};
 
-/// The state of the rule for one VM.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct MemoryRule {
     window: PeakWindow,
@@ -39,7 +38,6 @@ struct Rise {
 }
 
 impl MemoryRule {
-    /// Adds the measurements and returns the wanted size.
     pub(super) fn want(&mut self, observation: &Observation<'_>) -> Want {
         let allocation = observation.allocation;
         let last = observation.usage.last().map(|sample| sample.value);

@@ -51,7 +51,6 @@ pub struct Observation<'a> {
     pub second_of_week: u32,
     /// A longer time between two ticks interrupts the observation.
     pub longest_interruption: Duration,
-    /// The resource.
     pub resource: Resource,
     /// The measurements since the previous tick, oldest first; at least one.
     pub usage: &'a [Sample],
@@ -78,7 +77,6 @@ pub struct Observation<'a> {
     pub overhead: Size,
     /// Whether the guest gets memory ahead of a rise by the rule for all policies. DIMMs do not, because they rarely go back.
     pub has_lead: bool,
-    /// The settings of this resource.
     pub settings: &'a ResourceSettings,
 }
 
@@ -92,7 +90,6 @@ pub struct Want {
     pub enough: Size,
     /// The need, as the policy measures it.
     pub need: Size,
-    /// The reason.
     pub reason: Reason,
     /// The next steps of the policy. `None` if the policy does not predict them.
     pub outlook: Option<Outlook>,
@@ -100,7 +97,6 @@ pub struct Want {
 
 /// An algorithm, with its learned state for one resource of one VM.
 pub trait Policy {
-    /// Adds the measurements and returns the wanted size.
     fn want(&mut self, observation: &Observation<'_>) -> Want;
 }
 
@@ -132,7 +128,6 @@ pub enum State {
     /// The policy `adaptive`. The stored name differs from that of the earlier policy, whose state has another form.
     #[serde(rename = "window")]
     Adaptive(Box<Adaptive>),
-    /// The policy `threshold`.
     Threshold(Box<threshold::Threshold>),
 }
 
@@ -179,7 +174,6 @@ impl State {
         }
     }
 
-    /// Whether this state belongs to the policy `kind`.
     pub fn belongs_to_policy(&self, kind: PolicyKind) -> bool {
         match kind {
             PolicyKind::Adaptive | PolicyKind::Command => matches!(self, Self::Adaptive(_)),

@@ -36,7 +36,6 @@ const CPU_MEAN: Duration = Duration::from_secs(3);
 /// The part of the first measurement after a change that can belong to the old size: `qm` takes 1 to 1.5 s.
 const MIXED: Duration = Duration::from_secs(2);
 
-/// The state of the policy for one resource of one VM.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Threshold {
     /// The recent CPU samples at the present allocation, and that allocation.
@@ -55,7 +54,6 @@ pub struct Threshold {
     usages: PeakWindow,
 }
 
-/// A size that the VM had.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 struct PastSize {
     until: Moment,

@@ -43,7 +43,6 @@ fn under_the_classic_rule(harness: &mut Harness, vm: u32) {
     harness.settings.profiles.insert("classic".into(), own);
 }
 
-/// Runs ticks for `minutes` minutes.
 fn wait(harness: &mut Harness, minutes: u64) {
     for _ in 0..minutes * 60 / TICK.as_secs() {
         harness.step();

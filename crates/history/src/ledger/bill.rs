@@ -54,9 +54,7 @@ pub struct Ledger {
 /// The ledger of a node that has no record of the start of the period.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LateStart {
-    /// The node.
     pub node: NodeName,
-    /// The time at which the ledger begins.
     pub at: Moment,
     /// The name of the damaged file that the ledger has replaced.
     pub damaged: Option<String>,
@@ -66,7 +64,6 @@ pub struct LateStart {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum CustomerKey {
-    /// The resource pool.
     Pool,
     /// Each tag.
     Tag,
@@ -79,7 +76,6 @@ pub struct Customer {
     pub name: Option<String>,
     /// The guests, with the time in which they belonged to the customer.
     pub guests: Vec<BilledGuest>,
-    /// The sums.
     #[serde(flatten)]
     pub total: Total,
 }
@@ -87,15 +83,11 @@ pub struct Customer {
 /// The sums of one guest on all nodes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct BilledGuest {
-    /// The number of the guest.
     pub vmid: VmId,
-    /// VM or container.
     pub kind: GuestKind,
-    /// The name of the guest.
     pub name: String,
     /// The nodes on which the guest ran.
     pub nodes: BTreeSet<NodeName>,
-    /// The sums.
     #[serde(flatten)]
     pub total: Total,
 }

@@ -13,17 +13,13 @@ use vm_autoscale_model::{Cores, Mib, Moment, Zone};
 /// A guest that ran with a constant size.
 #[derive(Debug, Clone)]
 pub struct PastGuest {
-    /// The guest.
     pub guest: Guest,
     /// The profile; `None` if the guest was not managed.
     pub profile: Option<String>,
-    /// The resource pool.
     pub pool: Option<String>,
     /// The tags, sorted.
     pub tags: Vec<String>,
-    /// The CPU.
     pub cpu: Cores,
-    /// The memory.
     pub memory: Mib,
 }
 

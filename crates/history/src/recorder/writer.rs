@@ -69,7 +69,6 @@ pub(super) enum Entry {
     Request(Sender<()>),
 }
 
-/// The state of the thread.
 pub(super) struct Writer {
     samples: Database,
     ledger: Database,
