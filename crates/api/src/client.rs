@@ -54,10 +54,7 @@ pub enum ClientError {
     Silent(Duration),
     /// The connection was closed early, or the response is invalid.
     #[error("the agent's answer on {} cannot be used: {why}", socket.display())]
-    Broken {
-        socket: PathBuf,
-        why: String,
-    },
+    Broken { socket: PathBuf, why: String },
     /// The daemon refused the request, or the command failed.
     #[error("{0}")]
     Refused(ApiProblem),

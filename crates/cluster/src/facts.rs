@@ -31,17 +31,12 @@ pub enum FactsError {
         "/etc/pve/{path} is damaged ({why}); the agent does not change the guest until the file is repaired, or moved away \
          if the guest's current CPU and memory settings are the ones you want"
     )]
-    Damaged {
-        path: String,
-        why: String,
-    },
+    Damaged { path: String, why: String },
     /// A later version of this program wrote it.
     #[error(
         "a later version wrote /etc/pve/{path}; the agent does not change the guest until this node is upgraded"
     )]
-    Later {
-        path: String,
-    },
+    Later { path: String },
 }
 
 /// The last change of a resource that took effect.

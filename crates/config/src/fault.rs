@@ -216,15 +216,9 @@ pub enum LoadError {
     Missing(PathBuf),
     /// The path is not a regular file, or the file is too large.
     #[error("{}: {why}", .file.display())]
-    Unfit {
-        file: PathBuf,
-        why: String,
-    },
+    Unfit { file: PathBuf, why: String },
     #[error("{}: cannot be read: {source}", .file.display())]
-    Unreadable {
-        file: PathBuf,
-        source: io::Error,
-    },
+    Unreadable { file: PathBuf, source: io::Error },
     #[error(transparent)]
     Invalid(Invalid),
     /// The file of the cluster has faults.

@@ -19,10 +19,7 @@ pub enum HistoryError {
     #[error("{} was written by a newer version of vm-autoscale", .0.display())]
     Newer(PathBuf),
     #[error("{} cannot be read: {why}", path.display())]
-    Unreadable {
-        path: PathBuf,
-        why: rusqlite::Error,
-    },
+    Unreadable { path: PathBuf, why: rusqlite::Error },
     /// The database has no samples of the VM.
     #[error(
         "there are no samples of guest {0} on this node: the agent samples a running guest within two minutes, unless the guest is unmanaged and history.all_guests is off"

@@ -24,10 +24,7 @@ const OWN_MAX: u64 = 128 << 20;
 pub enum ReadError {
     /// The system returned an error. This includes a missing file: see [`ReadError::is_missing`].
     #[error("cannot read {}: {error}", path.display())]
-    Io {
-        path: PathBuf,
-        error: io::Error,
-    },
+    Io { path: PathBuf, error: io::Error },
     #[error("cannot read {}: the file is larger than {} KiB", path.display(), most >> 10)]
     TooLarge {
         path: PathBuf,
@@ -35,10 +32,7 @@ pub enum ReadError {
         most: u64,
     },
     #[error("cannot understand {}: {why}", path.display())]
-    Content {
-        path: PathBuf,
-        why: String,
-    },
+    Content { path: PathBuf, why: String },
 }
 
 impl ReadError {

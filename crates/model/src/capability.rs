@@ -30,9 +30,7 @@ pub enum Capability {
         set: Vec<Setting>,
     },
     /// The method does not move, and a power cycle does not change that.
-    No {
-        why: CapabilityCause,
-    },
+    No { why: CapabilityCause },
 }
 
 /// Whether a VM starts with the settings that it has.

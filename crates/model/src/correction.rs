@@ -6,14 +6,9 @@ use crate::{Amount, Mib, VmId};
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Correction {
     /// An edit in Proxmox VE is the new configured size, and the VM is prepared for it.
-    Resized {
-        from: Amount,
-        to: Amount,
-    },
+    Resized { from: Amount, to: Amount },
     /// An edit that is not followed has lowered the balloon below the guest's need, and waits for the power cycle instead.
-    Deferred {
-        to: Amount,
-    },
+    Deferred { to: Amount },
     /// The memory options are taken back, because the guest has no balloon driver.
     CeilingUndone {
         /// The memory that the running guest keeps.

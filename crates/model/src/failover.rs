@@ -221,13 +221,9 @@ pub enum FailoverObstacle {
         vmid: Option<VmId>,
     },
     /// A node that would get guests does not report its size.
-    NoStatus {
-        node: NodeName,
-    },
+    NoStatus { node: NodeName },
     /// A guest whose memory was reclaimed would start on a node on which no agent returns it.
-    StaysReduced {
-        node: NodeName,
-    },
+    StaysReduced { node: NodeName },
     /// The guests would fit, but take their memory faster than the agent can reclaim it.
     TooFast,
 }

@@ -38,13 +38,9 @@ pub enum SendResult {
         unsure: bool,
     },
     /// Attempts fail until an admin corrects the settings: a wrong token, a wrong address.
-    Refused {
-        why: String,
-    },
+    Refused { why: String },
     /// The server rejects the message. The message or the settings can be at fault.
-    Rejected {
-        why: String,
-    },
+    Rejected { why: String },
 }
 
 impl SendResult {

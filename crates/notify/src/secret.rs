@@ -66,16 +66,10 @@ pub enum SecretSource {
 #[derive(Debug, thiserror::Error)]
 enum SecretError {
     #[error("the secret in {} cannot be read: {source}", .file.display())]
-    Unreadable {
-        file: PathBuf,
-        source: io::Error,
-    },
+    Unreadable { file: PathBuf, source: io::Error },
     /// The content of the file is not a secret.
     #[error("the secret in {} {why}", .file.display())]
-    Unusable {
-        file: PathBuf,
-        why: &'static str,
-    },
+    Unusable { file: PathBuf, why: &'static str },
     /// The service has no credentials.
     #[error(
         "the credential {0:?} does not exist: add LoadCredential={0}:/path/to/file to the service with `systemctl edit vm-autoscale`, and restart the service"

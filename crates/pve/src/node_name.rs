@@ -11,15 +11,9 @@ use vm_autoscale_model::NodeName;
 pub enum NodeNameError {
     /// `etc/pve/local` is not a readable link, because /etc/pve is not mounted.
     #[error("cannot determine this node's name from the link {}: {error}; is the service pve-cluster running?", path.display())]
-    NoLink {
-        path: PathBuf,
-        error: io::Error,
-    },
+    NoLink { path: PathBuf, error: io::Error },
     #[error("cannot determine this node's name: the link {} points to {target:?}, not to nodes/NAME", path.display())]
-    BadTarget {
-        path: PathBuf,
-        target: PathBuf,
-    },
+    BadTarget { path: PathBuf, target: PathBuf },
 }
 
 /// Reads the name of this node from the target of the link `etc/pve/local`, which is `nodes/NAME` (pmxcfs.c:

@@ -32,26 +32,15 @@ const CONFIG_PAUSE: Duration = Duration::from_millis(2);
 pub enum PmxcfsError {
     /// The cluster file system is not mounted. The path is on the root disk, or does not exist.
     #[error("{} is not the cluster file system ({why}); is the service pve-cluster running?", path.display())]
-    NotMounted {
-        path: PathBuf,
-        why: String,
-    },
+    NotMounted { path: PathBuf, why: String },
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error("{} would have {size} bytes; the cluster file system takes {FILE_MAX} at most", path.display())]
-    TooLarge {
-        path: PathBuf,
-        size: usize,
-    },
+    TooLarge { path: PathBuf, size: usize },
     #[error("{} is not a path in the cluster file system", path.display())]
-    Outside {
-        path: PathBuf,
-    },
+    Outside { path: PathBuf },
     #[error("cannot write {}: {error}{}", path.display(), likely_write_failure(error))]
-    Write {
-        path: PathBuf,
-        error: io::Error,
-    },
+    Write { path: PathBuf, error: io::Error },
 }
 
 /// The most likely cause of a refused write (pmxcfs: dcdb.c, memdb.c).

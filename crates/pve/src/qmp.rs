@@ -67,22 +67,13 @@ async fn until_whole<T, F: Future<Output = T>>(
 pub enum QmpError {
     /// The socket does not exist, or no process listens on it: QEMU does not run.
     #[error("QEMU cannot be reached at {}: {error}", socket.display())]
-    Unreachable {
-        socket: PathBuf,
-        error: io::Error,
-    },
+    Unreachable { socket: PathBuf, error: io::Error },
     /// The monitor serves another client, or QEMU hangs. The caller can try again later.
     #[error("QEMU's monitor {} is busy: no greeting within {} ms", socket.display(), limit.as_millis())]
-    Busy {
-        socket: PathBuf,
-        limit: Duration,
-    },
+    Busy { socket: PathBuf, limit: Duration },
     /// The answer was not QMP, or the connection was closed before the first answer.
     #[error("QEMU's monitor {} does not speak QMP: {why}", socket.display())]
-    Protocol {
-        socket: PathBuf,
-        why: String,
-    },
+    Protocol { socket: PathBuf, why: String },
 }
 
 /// Sends [`Questions::SIZES`] to the QEMU at `socket`, as [`query_monitor_for`] does.

@@ -39,7 +39,10 @@ pub async fn collect_late_answers() {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Refusal {
-    Error { class: String, text: String },
+    Error {
+        class: String,
+        text: String,
+    },
     /// The connection was closed, or the answer was unexpected. No further command is possible.
     Broken(String),
 }

@@ -32,10 +32,7 @@ const ARCHIVES_9: &[i64] = &[MONTH, 23 * HOUR];
 pub enum RrdcachedError {
     /// The socket cannot be used, for any guest.
     #[error("rrdcached does not answer at {}: {error}", socket.display())]
-    Unavailable {
-        socket: PathBuf,
-        error: io::Error,
-    },
+    Unavailable { socket: PathBuf, error: io::Error },
     /// rrdcached can read no file of this guest. The text is its last message.
     #[error("rrdcached has no records of the guest: {0}")]
     NoFile(String),
