@@ -354,30 +354,11 @@ async fn run(
     let answer = async {
         match members.nodes.get(&node) {
             _ if node == members.nodename => ssh::run_here(&layout, &request, within).await,
-            Some(member) => {
-                let answer = ssh::run_on(&layout, &node, member, &request, within).await;
-                match answer
-                    .as_ref()
-                    .err()
-                    .and_then(|refusal| for_older_version(&request, refusal))
-                {
-                    Some(older) => ssh::run_on(&layout, &node, member, &older, within).await,
-                    None => answer,
-                }
-            }
+            Some(member) => ssh::run_on(&layout, &node, member, &request, within).await,
             None => Err(NoAnswer::not_run("it is not a member of the cluster")),
         }
     };
     ssh::wait_for(&node, within, print_stderr, Box::pin(answer)).await
-}
-
-/// The request to try after `refusal`. Version 0.3.0 has no `doctor --all`, and prints every check without that option.
-fn for_older_version(request: &Request, refusal: &NoAnswer) -> Option<Request> {
-    let all = request.words.iter().position(|word| word == "--all")?;
-    let mut older = request.clone();
-    older.words.remove(all);
-    let is_doctor = older.words.get(1)? == "doctor";
-    (is_doctor && refusal.progress == Progress::UnknownCommand).then_some(older)
 }
 
 /// The nodes and the guests of the cluster.

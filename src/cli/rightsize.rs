@@ -73,7 +73,6 @@ struct RightsizedGuest {
     /// The occupied memory that the node gets back.
     freed_mib: Mib,
     /// The guest's entry in the report, on which the sizes are based; null for an undo.
-    #[serde(rename = "evidence")]
     need: Option<GuestNeed>,
 }
 

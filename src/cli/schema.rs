@@ -19,7 +19,7 @@ pub fn definitions() -> Definitions {
     all.add::<model::schema::Seconds>("seconds");
     all.add::<model::VmId>("vmid");
     all.add::<model::Resource>("resource");
-    all.add::<model::Method>("lever");
+    all.add::<model::Method>("method");
     all.add::<model::Amount>("amount");
     all.add::<model::Reading<Value>>("reading");
     all.add::<model::Pause>("pause");

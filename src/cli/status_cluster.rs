@@ -378,12 +378,10 @@ mod tests {
                 .unwrap();
             !overview(layout).vms[0].attention.is_empty()
         };
-        let (_dir, layout) = recorded("quorate", |_, report| report.managed = Some([].into()));
+        let (_dir, layout) = recorded("quorate", |_, report| report.managed = [].into());
         assert!(!warns(&layout));
 
-        let (_dir, layout) = recorded("quorate", |_, report| {
-            report.managed = Some([vm(101)].into())
-        });
+        let (_dir, layout) = recorded("quorate", |_, report| report.managed = [vm(101)].into());
         let ha = layout.pve().join("ha");
         fs::create_dir_all(&ha).unwrap();
         fs::write(ha.join("resources.cfg"), "vm: 101\n").unwrap();

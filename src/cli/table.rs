@@ -4,6 +4,8 @@
 use std::sync::OnceLock;
 
 use anstyle::Style;
+use textwrap::core::Word;
+use textwrap::{Options, WordSeparator, WordSplitter};
 
 use vm_autoscale_model::sanitize;
 
@@ -145,49 +147,29 @@ fn wrap(line: &str, width: usize) -> String {
         let arguments = line.trim_start().strip_prefix(c);
         arguments.is_some_and(|arguments| !arguments.starts_with(' '))
     });
-    if is_command || visible(line) <= width {
+    if is_command {
         return format!("{line}\n");
     }
-    let indent = indent(line).min(width / 2);
-    let (mut text, mut column) = (String::new(), 0);
-    for word in words(line) {
-        let blanks = word.len() - word.trim_start().len();
-        let shown = visible(word);
-        if column > indent && column + shown > width {
-            text = format!("{text}\n{}{}", " ".repeat(indent), &word[blanks..]);
-            column = indent + shown - blanks;
-        } else {
-            text += word;
-            column += shown;
-        }
-    }
-    text + "\n"
+    let indent = " ".repeat(indent(line).min(width / 2));
+    let options = Options::new(width)
+        .subsequent_indent(&indent)
+        .break_words(false)
+        .word_splitter(WordSplitter::NoHyphenation)
+        .word_separator(WordSeparator::Custom(words));
+    textwrap::fill(line, options) + "\n"
 }
 
 /// The beginnings of the command lines that an admin copies.
 const COMMANDS: [&str; 5] = ["for vm in ", "qm ", "pct ", "pvesh ", "vm-autoscale "];
 
-/// The words of `line`, each with the blanks before it. A command between backticks is one word.
-fn words(line: &str) -> impl Iterator<Item = &str> {
-    let (mut rest, mut in_command) = (line, false);
-    std::iter::from_fn(move || {
-        let mut in_word = false;
-        let end = rest.char_indices().find_map(|(at, c)| {
-            in_command ^= c == '`';
-            let ends = in_word && c == ' ' && !in_command;
-            in_word |= c != ' ';
-            ends.then_some(at)
-        });
-        let word;
-        (word, rest) = rest.split_at(end.unwrap_or(rest.len()));
-        (!word.is_empty()).then_some(word)
-    })
-}
-
-/// The characters of `text` that take space: not those that set colours.
-fn visible(text: &str) -> usize {
-    let parts = anstream::adapter::strip_str(text);
-    parts.map(|part| part.chars().count()).sum()
+/// The words of `line`. A command between backticks is one word.
+fn words(line: &str) -> Box<dyn Iterator<Item = Word<'_>> + '_> {
+    let mut in_command = false;
+    let parts = line.split_inclusive(move |c| {
+        in_command ^= c == '`';
+        c == ' ' && !in_command
+    });
+    Box::new(parts.map(Word::from))
 }
 
 /// The indent of the text after a label: the end of the last two or more blanks in the first 32 characters.

@@ -250,15 +250,11 @@ pub(crate) async fn managed_or_changed(
     let mut reports = BTreeMap::from_iter(reports.into_iter().filter_map(|it| Some((it.0, it.1?))));
     let here = node(layout).map_err(|e| e.to_string())?;
     let reduced = reduced_vms(layout, &here).await?;
-    let own = reports.remove(&here);
+    reports.remove(&here);
     let is_reported = |vm: VmId, node: &NodeName| {
         reports
             .get(node)
-            .is_some_and(|report| match &report.managed {
-                Some(managed) => managed.contains(&vm),
-                // An agent up to 0.2.0 with other settings can manage any guest. It refuses the requests for the others.
-                None => own.as_ref().is_none_or(|own| own.config != report.config),
-            })
+            .is_some_and(|report| report.managed.contains(&vm))
     };
     let (mut copies, mut others) = (Vec::new(), Vec::new());
     for (vm, guest) in list.valid_guests() {

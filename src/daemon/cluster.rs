@@ -1,22 +1,24 @@
 //! Runs the rounds of the crate `cluster` in a thread that may block. A tick waits for a round only for a limited time.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use super::spent::RemoteBudgetUse;
 use crate::commands::Users;
 use vm_autoscale_cluster::{
     AgentReport, AppliedChange, DryRunChanges, FilesError, Load, LoadSum, Member, Mounted,
-    ReadOnly, Round, View, pause,
+    ReadOnly, Round, View, migrate_guests, pause,
 };
 use vm_autoscale_decide::Learned;
+use vm_autoscale_host::Job;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
     ClusterFindings, HandOverObstacle, Hold, LearnedState, Moment, NodeName, Pause, Resource, VmId,
-    VmPresence,
+    VmPresence, lock,
 };
-use vm_autoscale_observe::{BlockingWorker, Readings};
+use vm_autoscale_observe::Readings;
 use vm_autoscale_record::{State, VmState};
 
 /// The time limit for a round in a tick. A round without events takes milliseconds; while the cluster synchronises,
@@ -54,6 +56,8 @@ pub(super) fn load(state: &State) -> Load {
 #[derive(Debug)]
 struct Worker {
     member: Member,
+    /// Whether the files of the guests on this node have their present form.
+    is_migrated: bool,
     files: Mounted,
     /// The changes that a dry run keeps in memory; `None` in the daemon.
     unwritten: Option<DryRunChanges>,
@@ -95,7 +99,8 @@ impl LastRound {
 /// The interface between the daemon and the crate `cluster`.
 #[derive(Debug)]
 pub(super) struct ClusterWorker {
-    worker: BlockingWorker<Worker, RoundResult>,
+    worker: Arc<Mutex<Worker>>,
+    job: Job<RoundResult>,
     /// The pause of this node at the end of the last round.
     pause: Option<Pause>,
     /// Whether the last round failed and no earlier findings are valid.
@@ -124,6 +129,7 @@ impl ClusterWorker {
         writes: bool,
     ) -> Self {
         let worker = Worker {
+            is_migrated: false,
             member: Member::new(node.clone()),
             files: Mounted::new(layout.clone()),
             unwritten: (!writes).then(DryRunChanges::default),
@@ -132,7 +138,8 @@ impl ClusterWorker {
             spent,
         };
         Self {
-            worker: BlockingWorker::new(worker),
+            worker: Arc::new(Mutex::new(worker)),
+            job: Job::default(),
             pause: None,
             silent: false,
             last: None,
@@ -172,7 +179,7 @@ impl ClusterWorker {
 
         // A worker that is still in an earlier round starts no new one, so the notes stay queued.
         let (mut notes, mut new_holds) = (Vec::new(), BTreeMap::new());
-        if self.worker.is_idle() {
+        if self.job.is_idle() {
             new_holds = std::mem::take(&mut self.new_holds);
             notes = take_free(&mut self.notes, busy);
             let free = self.vms.iter().filter(|(_, seen)| seen.free);
@@ -197,8 +204,19 @@ impl ClusterWorker {
             |last: &&LastRound| last.at.elapsed() + ROUND_LIMIT * 10 < FINDINGS_VALID;
         let last = self.last.as_ref().filter(outlasts_wait);
         let limit = last.map_or(FIRST_LIMIT, |_| ROUND_LIMIT);
-        let found = self.worker.read(limit, |w| w.round(round, new_holds)).await;
+        let found = self.run(limit, |w| w.round(round, new_holds)).await;
         self.take_result(found)
+    }
+
+    async fn run(
+        &mut self,
+        limit: Duration,
+        work: impl FnOnce(&mut Worker) -> RoundResult + Send + 'static,
+    ) -> Option<RoundResult> {
+        let worker = Arc::clone(&self.worker);
+        self.job
+            .run_within(limit, move || work(&mut lock(&worker)))
+            .await
     }
 
     /// Turns the result of the worker into findings. `found` is `None` if the worker is late.
@@ -264,8 +282,8 @@ impl ClusterWorker {
     /// Reports to the other nodes that this agent was stopped on purpose.
     pub(super) async fn stop(&mut self, report: AgentReport) {
         // A round that writes often outlasts its tick.
-        self.worker.finish(STOP_LIMIT).await;
-        if !self.worker.is_idle() {
+        self.job.wait(STOP_LIMIT).await;
+        if !self.job.is_idle() {
             return;
         }
         let mut round = Round {
@@ -284,7 +302,7 @@ impl ClusterWorker {
             let stopped = w.member.stop(&w.files, round);
             (stopped.map(|()| View::default()), None)
         };
-        if let Some((Err(why), _)) = self.worker.read(STOP_LIMIT, stop).await {
+        if let Some((Err(why), _)) = self.run(STOP_LIMIT, stop).await {
             tracing::debug!("the stop could not be announced to the other nodes: {why}");
         }
     }
@@ -303,7 +321,7 @@ impl Worker {
             .vms
             .iter()
             .filter(|it| it.1.owner == *self.member.node());
-        round.report.managed = Some(own.map(|(vm, _)| *vm).collect());
+        round.report.managed = own.map(|(vm, _)| *vm).collect();
     }
 
     fn round(&mut self, mut round: Round, new_holds: BTreeMap<VmId, LearnedState>) -> RoundResult {
@@ -317,10 +335,20 @@ impl Worker {
         self.users.refresh(is_here);
         self.spent.refresh();
         let files = self.files.for_one_pass();
+        if round.quorate
+            && self.unwritten.is_none()
+            && !std::mem::replace(&mut self.is_migrated, true)
+        {
+            // The readers convert such files too, so a failure loses nothing.
+            if let Err(why) = migrate_guests(&files, self.member.node()) {
+                tracing::debug!("the files of an earlier release are not converted: {why}");
+            }
+        }
         let view = match &self.unwritten {
             None => self.member.round(&files, round),
             Some(unwritten) => self.member.round(&ReadOnly { files, unwritten }, round),
         };
+        self.is_migrated &= view.as_ref().is_ok_and(|view| view.arrivals.is_empty());
         (view, pause)
     }
 }

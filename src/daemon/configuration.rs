@@ -12,11 +12,11 @@ use super::DaemonError;
 use super::startup::from_disk;
 use crate::commands::Reread;
 use vm_autoscale_cluster::{self as cluster, FilesError, Mounted, SharedSettings};
+use vm_autoscale_host::Job;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::present::detail;
 use vm_autoscale_model::{Hook, Pause, Settings};
 use vm_autoscale_notify as notify;
-use vm_autoscale_observe::BlockingWorker;
 
 /// The interval of the checks of the cluster's file. /etc/pve does not announce changes by other nodes (pve-cluster:
 /// pmxcfs.c sends no notifications).
@@ -39,7 +39,7 @@ pub(super) struct Configuration {
     /// The pause that is active while the settings of the cluster are unknown.
     pub(super) hold: Option<Pause>,
     known: SharedSettings,
-    watcher: BlockingWorker<Mounted, Result<Option<String>, FilesError>>,
+    watcher: Job<Result<Option<String>, FilesError>>,
     /// When the next check of the cluster's file is due.
     next_read: Instant,
     /// Whether valid settings are stored on disk. A dry run stores nothing.
@@ -50,8 +50,11 @@ pub(super) struct Configuration {
 
 impl Configuration {
     pub(super) async fn open(layout: &Layout, keeps: bool) -> Result<Self, DaemonError> {
-        let mut watcher = BlockingWorker::new(Mounted::new(layout.clone()));
-        let known = match watcher.read(FIRST_READ_LIMIT, read_cluster_settings).await {
+        let mut watcher = Job::default();
+        let known = match watcher
+            .run_within(FIRST_READ_LIMIT, cluster_file_reader(layout))
+            .await
+        {
             Some(Ok(text)) => SharedSettings::Text(text),
             Some(Err(why)) => SharedSettings::Unread(why.to_string()),
             None => {
@@ -87,7 +90,8 @@ impl Configuration {
 
     /// As [`Self::has_changed`], also if no check is due.
     pub(super) async fn read_cluster_file(&mut self) -> bool {
-        let Some(seen) = self.watcher.read(GLANCE, read_cluster_settings).await else {
+        let read = cluster_file_reader(&self.layout);
+        let Some(seen) = self.watcher.run_within(GLANCE, read).await else {
             return false;
         };
         self.next_read = Instant::now() + REREAD_INTERVAL;
@@ -167,6 +171,9 @@ impl Configuration {
     }
 }
 
-fn read_cluster_settings(files: &mut Mounted) -> Result<Option<String>, FilesError> {
-    cluster::read_settings(files)
+fn cluster_file_reader(
+    layout: &Layout,
+) -> impl FnOnce() -> Result<Option<String>, FilesError> + use<> {
+    let files = Mounted::new(layout.clone());
+    move || cluster::read_settings(&files)
 }

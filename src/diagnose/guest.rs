@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 
 use super::{Gain, Scaling, saved_state};
 use crate::commands::account_without_daemon;
@@ -14,7 +14,7 @@ use vm_autoscale_host::NodeMemory;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
     CacheObstacle, Finding, GuestAgentUse, GuestKind, Hindrance, MemoryAccount, NodeName, Resource,
-    ScalingRange, Selection, Setting, Settings, Start, Subject, VmId, VmName, VmSettings,
+    ScalingRange, Selection, Settings, Start, Subject, VmId, VmName, VmSettings,
 };
 use vm_autoscale_observe::{Inspection, inspect_as_configured};
 use vm_autoscale_preparation::Conflict;
@@ -28,8 +28,7 @@ pub(crate) struct VmFindings {
     pub(crate) kind: GuestKind,
     #[serde(skip)]
     pub(crate) name: VmName,
-    #[serde(flatten, serialize_with = "with_unlock")]
-    #[schemars(with = "Option<WithUnlock<'static>>")]
+    #[serde(flatten)]
     pub(crate) found: Option<Inspection>,
     /// Why the agent cannot manage the VM, one sentence each.
     pub(crate) faults: Vec<Finding>,
@@ -46,25 +45,6 @@ pub(crate) struct VmFindings {
     /// Whether the checks of the agent name a problem of the VM.
     #[serde(skip)]
     pub(super) has_problem: bool,
-}
-
-#[derive(Serialize, schemars::JsonSchema)]
-struct WithUnlock<'a> {
-    #[serde(flatten)]
-    found: &'a Inspection,
-    unlock: Vec<Setting>,
-}
-
-/// Adds the key `unlock` to an inspection: the advised options without their reasons.
-fn with_unlock<S: Serializer>(
-    found: &Option<Inspection>,
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
-    let found = found.as_ref().map(|found| WithUnlock {
-        found,
-        unlock: found.advice.settings(),
-    });
-    found.serialize(serializer)
 }
 
 impl VmFindings {

@@ -5,7 +5,6 @@
 mod agent;
 mod formats;
 mod guest;
-mod imported;
 mod leftovers;
 mod maximums;
 mod opt_in;

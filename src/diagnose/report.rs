@@ -5,7 +5,6 @@ use serde::Serialize;
 use super::agent::check_agent;
 use super::formats::unknown_formats;
 use super::guest::{VmFindings, examine, managed_vms};
-use super::imported::imported_limits;
 use super::opt_in::{name_opt_in_hint, tag_opt_in_hint};
 use super::overcommit::{beyond_safe_limit, refilled_huge_pages, slow_zfs_cache};
 use super::{failed, failure, leftovers};
@@ -99,7 +98,6 @@ impl DoctorReport {
             checks.extend(check_node(layout, node, &vms).await);
             attention.extend(overcommit.into_iter().flatten());
             attention.extend(crate::self_test::leftover_warnings(layout, node));
-            attention.extend(imported_limits(layout, &settings));
             let hibernation = hibernation_warning(layout)
                 .filter(|_| own.iter().any(|vm| has_pending_options(layout, node, *vm)));
             attention.extend(hibernation.map(|text| Finding::new(Subject::Node, text)));

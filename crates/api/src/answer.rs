@@ -35,7 +35,6 @@ pub enum CommandResult {
     /// The request to release a VM is stored for the agent of its node.
     ReleaseRequested(ReleaseRequested),
     /// The agent reclaims memory for a guest that is about to start.
-    #[serde(rename = "RoomHeld")]
     MemoryHeld(MemoryHeld),
     /// Hints were added or withdrawn.
     Hinted(Hinted),
@@ -47,7 +46,6 @@ pub enum CommandResult {
 
 /// The memory that the agent frees and holds for a start. `host.room` of the node's state says when it is free.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
-#[schemars(rename = "RoomHeld")]
 pub struct MemoryHeld {
     /// The guest that is to start, if one was named.
     pub vmid: Option<VmId>,

@@ -157,7 +157,9 @@ impl Call {
     }
 
     /// The fields of the query of a GET, or else of the body.
-    pub(crate) fn fields<T: DeserializeOwned>(&self) -> Result<T, ApiProblem> {
+    pub(crate) fn fields<T: DeserializeOwned + schemars::JsonSchema>(
+        &self,
+    ) -> Result<T, ApiProblem> {
         match self.head.method {
             Method::GET => fields::from_query(self.head.uri.query()),
             _ => fields::from_body(&self.body),

@@ -1,12 +1,9 @@
 //! Reads the fields of JSON bodies and of queries into structs. A problem names its field, and an unknown field is
 //! refused with the nearest known name.
 
-use std::fmt;
-
 use schemars::JsonSchema;
 use schemars::generate::SchemaSettings;
-use serde::de::value::StrDeserializer;
-use serde::de::{DeserializeOwned, DeserializeSeed, Error, MapAccess, Visitor};
+use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 
@@ -17,29 +14,57 @@ use vm_autoscale_model::{VmId, sanitize};
 pub(crate) struct NoFields {}
 
 /// Reads a JSON body. An empty body has no fields, and a field that is null counts as absent.
-pub(crate) fn from_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiProblem> {
+pub(crate) fn from_body<T: DeserializeOwned + JsonSchema>(body: &[u8]) -> Result<T, ApiProblem> {
     if body.iter().all(u8::is_ascii_whitespace) {
         return from_map(Map::new());
     }
     let fields = serde_json::from_slice(body).map_err(|e| {
         let why = sanitize(&e.to_string(), 120);
-        ApiProblem::custom(format!("the body is not a JSON object: {why}"))
+        bad_request(format!("the body is not a JSON object: {why}"))
     });
     from_map(fields?)
 }
 
 /// Reads a query. All its values are text.
-pub(crate) fn from_query<T: DeserializeOwned>(query: Option<&str>) -> Result<T, ApiProblem> {
+pub(crate) fn from_query<T: DeserializeOwned + JsonSchema>(
+    query: Option<&str>,
+) -> Result<T, ApiProblem> {
     let url = format!("http://localhost/?{}", query.unwrap_or_default());
-    let url =
-        reqwest::Url::parse(&url).map_err(|e| ApiProblem::custom(format!("the query: {e}")))?;
+    let url = reqwest::Url::parse(&url).map_err(|e| bad_request(format!("the query: {e}")))?;
     let pairs = url.query_pairs().into_owned();
     from_map(pairs.map(|(name, value)| (name, value.into())).collect())
 }
 
 /// Reads fields that are parsed already.
-pub(crate) fn from_map<T: DeserializeOwned>(fields: Map<String, Value>) -> Result<T, ApiProblem> {
-    T::deserialize(Fields(fields))
+pub(crate) fn from_map<T: DeserializeOwned + JsonSchema>(
+    mut fields: Map<String, Value>,
+) -> Result<T, ApiProblem> {
+    let schema = schema::<T>();
+    let properties = schema["properties"].as_object().into_iter().flatten();
+    let known = Vec::from_iter(properties.map(|(name, _)| name.as_str()));
+    if let Some(name) = fields.keys().find(|name| !known.contains(&name.as_str())) {
+        let name = sanitize(name, 40);
+        return Err(ApiProblem::field(&name, unknown("field", &name, &known)));
+    }
+    fields.retain(|_, value| !value.is_null());
+    let required = schema["required"].as_array().into_iter().flatten();
+    if let Some(name) = required
+        .filter_map(Value::as_str)
+        .find(|name| !fields.contains_key(*name))
+    {
+        return Err(ApiProblem::field(name, "missing".to_owned()));
+    }
+    serde_path_to_error::deserialize(fields).map_err(|e| {
+        let field = e.path().iter().next().map(ToString::to_string);
+        ApiProblem::field(
+            &field.unwrap_or_default(),
+            sanitize(&e.inner().to_string(), 120),
+        )
+    })
+}
+
+fn bad_request(message: String) -> ApiProblem {
+    ApiProblem::new(ProblemCode::BadRequest, message)
 }
 
 /// For `deserialize_with`: a number in a query.
@@ -73,73 +98,11 @@ pub(crate) fn unknown(kind: &str, word: &str, known: &[&str]) -> String {
     }
 }
 
-/// The fields that have not been read yet.
-struct Fields(Map<String, Value>);
-
-impl<'de> Deserializer<'de> for Fields {
-    type Error = ApiProblem;
-
-    fn deserialize_struct<V: Visitor<'de>>(
-        self,
-        _: &'static str,
-        known: &'static [&'static str],
-        visitor: V,
-    ) -> Result<V::Value, ApiProblem> {
-        if let Some(name) = self.0.keys().find(|name| !known.contains(&name.as_str())) {
-            let name = sanitize(name, 40);
-            return Err(ApiProblem::field(&name, unknown("field", &name, known)));
-        }
-        self.deserialize_any(visitor)
-    }
-
-    fn deserialize_any<V: Visitor<'de>>(mut self, visitor: V) -> Result<V::Value, ApiProblem> {
-        self.0.retain(|_, value| !value.is_null());
-        visitor.visit_map(self)
-    }
-
-    serde::forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit unit_struct
-        newtype_struct seq tuple tuple_struct map enum identifier ignored_any
-    }
-}
-
-impl<'de> MapAccess<'de> for Fields {
-    type Error = ApiProblem;
-
-    fn next_key_seed<K: DeserializeSeed<'de>>(
-        &mut self,
-        seed: K,
-    ) -> Result<Option<K::Value>, ApiProblem> {
-        let name = self.0.keys().next();
-        name.map(|name| seed.deserialize(StrDeserializer::new(name)))
-            .transpose()
-    }
-
-    fn next_value_seed<V: DeserializeSeed<'de>>(
-        &mut self,
-        seed: V,
-    ) -> Result<V::Value, ApiProblem> {
-        let name = self.0.keys().next().cloned().unwrap_or_default();
-        seed.deserialize(self.0.remove(&name).unwrap_or_default())
-            .map_err(|e| ApiProblem::field(&name, sanitize(&e.to_string(), 120)))
-    }
-}
-
-impl Error for ApiProblem {
-    fn custom<T: fmt::Display>(message: T) -> Self {
-        Self::new(ProblemCode::BadRequest, message.to_string())
-    }
-
-    fn missing_field(name: &'static str) -> Self {
-        Self::field(name, "missing".to_owned())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[derive(Debug, Default, PartialEq, Deserialize)]
+    #[derive(Debug, Default, PartialEq, Deserialize, JsonSchema)]
     struct Example {
         #[serde(default)]
         dry_run: bool,

@@ -203,10 +203,8 @@ pub struct VmReport {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kind: Option<GuestKind>,
     /// The simulated methods.
-    #[serde(rename = "levers")]
     pub methods: Vec<Method>,
     /// The methods after `prepare` and a power cycle.
-    #[serde(rename = "levers_after_prepare")]
     pub methods_after_prepare: Vec<Method>,
     pub max_cores: f64,
     /// The maximum memory, if the history has memory.

@@ -169,7 +169,7 @@ impl Trace {
         bytes: impl Into<Vec<u8>>,
         options: &Options,
     ) -> Result<(Self, Vec<String>), TraceError> {
-        let text = encoding::decode(bytes.into())?;
+        let text = encoding::decode(&bytes.into())?;
         let preamble = Preamble::parse(&text)?;
         let mut collector = Collector::new(options);
         collect(&text, &mut collector)?;

@@ -24,9 +24,8 @@ pub struct Baseline {
     /// The configured options.
     #[serde(flatten)]
     pub own: ConfiguredOptions,
-    /// The last values that the agent set. `None` in a file of an earlier version, which did not store them.
-    #[serde(default)]
-    intents: Option<BTreeMap<SizeOption, Intent>>,
+    /// The last values that the agent set.
+    intents: BTreeMap<SizeOption, Intent>,
     /// The lowest and the highest value that the agent has ever set. A snapshot or a backup can restore such a value.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     reach: BTreeMap<SizeOption, (SizeValue, SizeValue)>,
@@ -94,7 +93,7 @@ impl Baseline {
     pub fn new(own: ConfiguredOptions) -> Self {
         Self {
             own,
-            intents: Some(BTreeMap::new()),
+            intents: BTreeMap::new(),
             reach: BTreeMap::new(),
             recent: RecentValues::default(),
             zero_cpulimit: false,
@@ -119,7 +118,7 @@ impl Baseline {
         let differs = |(option, intent): &(&SizeOption, &Intent)| {
             [intent.from, intent.to] != [self.own.get(**option); 2]
         };
-        let intents = self.intents.iter().flatten().filter(differs);
+        let intents = self.intents.iter().filter(differs);
         intents.map(|(option, intent)| (*option, intent.to))
     }
 
@@ -140,7 +139,7 @@ impl Baseline {
 
     /// Remembers the value of the agent that `option` has, because a command or a person replaces it.
     fn remember_value(&mut self, option: SizeOption, by: recent::ReplacedBy, at: Moment) {
-        let intent = self.intents.as_ref().and_then(|all| all.get(&option));
+        let intent = self.intents.get(&option);
         let own = self.own.get(option);
         if let Some(intent) = intent.filter(|intent| intent.to != own) {
             self.recent.add(option, intent.to, own, by, at);
@@ -159,7 +158,7 @@ impl Baseline {
     /// The value of `option` before an unfinished change, if it differs from the configured value. The guest keeps it if
     /// it refuses the change.
     pub(super) fn value_before(&self, option: SizeOption) -> Option<SizeValue> {
-        let intent = self.intents.as_ref()?.get(&option)?;
+        let intent = self.intents.get(&option)?;
         (intent.is_open() && intent.from != self.own.get(option)).then_some(intent.from)
     }
 
@@ -177,15 +176,14 @@ impl Baseline {
     /// Whether the author of each value in `is` is known and no change is unfinished.
     pub(super) fn is_settled(&self, is: &ConfiguredOptions) -> bool {
         let is_known = |option| self.explains_value(option, is.get(option));
-        self.intents.is_some()
-            && self.unfinished_intents().next().is_none()
+        self.unfinished_intents().next().is_none()
             && self.own.max_vcpus == is.max_vcpus
             && SizeOption::ALL.into_iter().all(is_known)
     }
 
     /// Whether `value` is the target of the last intent for `option`, or the configured value if there is no intent.
     fn explains_value(&self, option: SizeOption, value: SizeValue) -> bool {
-        match self.intents.as_ref().and_then(|all| all.get(&option)) {
+        match self.intents.get(&option) {
             Some(intent) => intent.to == value,
             None => self.own.get(option) == value,
         }
@@ -193,7 +191,7 @@ impl Baseline {
 
     /// The unfinished changes.
     pub(super) fn unfinished_intents(&self) -> impl Iterator<Item = (SizeOption, Intent)> {
-        let intents = self.intents.iter().flatten();
+        let intents = self.intents.iter();
         intents.filter_map(|(option, intent)| intent.is_open().then_some((*option, *intent)))
     }
 
@@ -219,8 +217,8 @@ impl Baseline {
             };
             self.extend_reach(option, to);
             self.remember_value(option, recent::ReplacedBy::Agent, at);
-            let intents = self.intents.get_or_insert_default();
-            intents.insert(option, Intent::for_command(is, option, to, at));
+            self.intents
+                .insert(option, Intent::for_command(is, option, to, at));
         }
     }
 
@@ -315,7 +313,7 @@ impl Baseline {
             let [from, to] = [from, to].map(|value| Some(value.round() as u64));
             // A release or a request can have replaced the value since the change.
             let is_replaced = is.is_some_and(|is| self.explains_value(option, is.get(option)));
-            let intents = self.intents.get_or_insert_default();
+            let intents = &mut self.intents;
             match intents.get_mut(&option) {
                 Some(intent) if intent.covers(to) => {}
                 _ if is_replaced || self.own.get(option) == to => {}
@@ -348,10 +346,7 @@ impl Baseline {
     /// The options that a person changed. If `was_restored` is true, the configuration is from a snapshot or a backup
     /// and can contain any value that the agent has ever set.
     pub(super) fn edits(&self, is: &ConfiguredOptions, was_restored: bool) -> Vec<Edit> {
-        let Some(intents) = &self.intents else {
-            // An earlier version changed the VM and did not store the values.
-            return Vec::new();
-        };
+        let intents = &self.intents;
         let mut was = self.own;
         for (option, intent) in intents {
             was.set(*option, intent.to);
@@ -383,7 +378,7 @@ impl Baseline {
 
     /// Whether each value in `is` is either the configured one or may have been set by the agent.
     pub(super) fn accounts_for(&self, is: &ConfiguredOptions) -> bool {
-        self.intents.is_some() && self.edits(is, true).is_empty()
+        self.edits(is, true).is_empty()
     }
 
     /// Accepts the configuration `is`: the values in `edits` belong to the admin, all others to the agent.
@@ -408,7 +403,7 @@ impl Baseline {
         }
         // The agent never changes `cores` of a VM.
         self.own.max_vcpus = is.max_vcpus;
-        let intents = self.intents.get_or_insert_default();
+        let intents = &mut self.intents;
         for option in SizeOption::ALL {
             let value = is.get(option);
             if self.own.get(option) == value {
@@ -438,17 +433,15 @@ impl Baseline {
                 Intent::for_command(is, option, next.get(option), at),
             )
         };
-        self.intents
-            .get_or_insert_default()
-            .extend(left.map(unfinished));
+        self.intents.extend(left.map(unfinished));
     }
 
     /// Restores the changes of `known` that are missing here, because a delayed write of the previous owner removed
     /// them.
     pub(super) fn merge_lost_changes(&mut self, known: &Self) {
         self.own = known.own;
-        let intents = self.intents.get_or_insert_default();
-        for (option, intent) in known.intents.iter().flatten() {
+        let intents = &mut self.intents;
+        for (option, intent) in &known.intents {
             if intents.get(option).is_none_or(|own| own.at < intent.at) {
                 intents.insert(*option, *intent);
             }
@@ -468,9 +461,7 @@ impl Baseline {
         for option in SizeOption::ALL.into_iter().filter(named) {
             self.own.set(option, is.get(option));
             self.recent.forget(option);
-            if let Some(intents) = &mut self.intents {
-                intents.remove(&option);
-            }
+            self.intents.remove(&option);
         }
     }
 }

@@ -18,6 +18,7 @@ use super::baseline::Baseline;
 use super::copies::Sources;
 use super::edits::Edit;
 use super::files::{FilesError, SharedFiles, facts_path};
+use super::migration::first_facts;
 use super::notes;
 
 const DAY_MINUTES: i64 = 24 * 60;
@@ -63,8 +64,7 @@ pub struct VmFacts {
     pub term: u64,
     /// The time of writing, by the owner's clock.
     pub written: Moment,
-    /// The `uuid` of the VM, which distinguishes it from a later VM with the same number. Unknown if the VM has none,
-    /// or if an earlier version wrote the file.
+    /// The `uuid` of the VM, which distinguishes it from a later VM with the same number. Unknown if the VM has none.
     #[serde(default)]
     uuid: Option<String>,
     /// The `uid` in `meta`, which Proxmox VE 9.3 gives to each guest.
@@ -73,7 +73,7 @@ pub struct VmFacts {
     /// The `vmgenid` of the VM at the last comparison. A new value means that the VM was restored or rolled back.
     #[serde(default)]
     generation: Option<String>,
-    /// The creation time of the VM, which its backups and clones have too. Unknown if an earlier version wrote the file.
+    /// The creation time of the VM, which its backups and clones have too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) created: Option<u64>,
     /// The configured options for `release`, and the values that the agent set.
@@ -149,13 +149,14 @@ impl VmFacts {
         let Some(text) = files.read_settled(&path)? else {
             return Ok(None);
         };
-        match Self::decode(text) {
+        match Self::decode(&text) {
             Ok(facts) => Ok(Some(facts)),
             Err(DecodeError::Unknown(_)) => Err(FactsError::Later { path }),
-            Err(DecodeError::Damaged(e)) => Err(FactsError::Damaged {
-                path,
-                why: sanitize(&e.to_string(), 120),
-            }),
+            Err(DecodeError::Damaged(e)) => {
+                let why = sanitize(&e.to_string(), 120);
+                let first = first_facts(files, vm, &text)?;
+                first.map(Some).ok_or(FactsError::Damaged { path, why })
+            }
         }
     }
 

@@ -16,6 +16,7 @@ mod ha;
 mod janitor;
 mod lock;
 mod member;
+mod migration;
 mod mounted;
 mod notes;
 mod overview;
@@ -47,6 +48,7 @@ pub use files::{CONFIG, FilesError, SharedFiles, config_path, facts_path, report
 pub use ha::{HaStatus, may_fail_over};
 pub use lock::Lock;
 pub use member::Member;
+pub use migration::migrate_guests;
 pub use mounted::Mounted;
 pub use notes::{
     Occasion, Rewrite, UnknownLine, is_only_record, restore_command_from_notes, unknown_line,

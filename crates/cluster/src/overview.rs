@@ -72,7 +72,7 @@ impl Overview {
         let is_due = |vm, node: &NodeName| {
             let report: Option<&AgentReport> = reports.get(node).and_then(Option::as_ref);
             let managed = report.filter(|it| it.running && it.is_recent(now));
-            (managed.and_then(|it| it.managed.as_ref())).is_none_or(|all| all.contains(&vm))
+            managed.is_none_or(|report| report.managed.contains(&vm))
                 && guest_power(&statuses, vm).is_none_or(|power| power == Power::Running)
                 && ha.blocking_state(vm).is_none()
         };
@@ -116,9 +116,7 @@ impl Overview {
 fn restrict_report(agent: &mut AgentReport, viewer: &Viewer) {
     agent.spent.retain(|guest| viewer.sees_guest(guest.vmid));
     agent.releases.retain(|vm, _| viewer.sees_guest(*vm));
-    if let Some(managed) = &mut agent.managed {
-        managed.retain(|vm| viewer.sees_guest(*vm));
-    }
+    agent.managed.retain(|vm| viewer.sees_guest(*vm));
     if viewer.only_guests.is_some() {
         (agent.problems).retain(|problem| problem.vm.is_none_or(|vm| viewer.sees_guest(vm)));
         agent.problem_count = agent.problems.len();
@@ -139,10 +137,8 @@ fn open_releases(
     let requested = requested.filter(|vm| list.has(*vm));
     let mut open = BTreeMap::from_iter(requested.map(|vm| (vm, ClusterWarning::ReleaseRequested)));
     let manages = |node: &NodeName, vm: &VmId| {
-        let managed = reports
-            .get(node)
-            .and_then(|it| it.as_ref()?.managed.as_ref());
-        managed.is_none_or(|all| all.contains(vm))
+        let report = reports.get(node).and_then(Option::as_ref);
+        report.is_none_or(|report| report.managed.contains(vm))
     };
     for (node, report) in reports {
         let Some(report) = report else { continue };

@@ -123,14 +123,17 @@ impl OwnedConfig {
     }
 
     fn with_record(&self, record: Record) -> Preparation<'_> {
-        let file = GuestFile {
+        Preparation::new(self.file(), record)
+    }
+
+    pub(crate) fn file(&self) -> GuestFile<'_> {
+        GuestFile {
             config: &self.config,
             lines: &self.lines,
             configured: self.configured,
             noted: self.noted,
             unfinished: &self.unfinished,
-        };
-        Preparation::new(file, record)
+        }
     }
 
     /// The size option `name`, if the agent set its active value.

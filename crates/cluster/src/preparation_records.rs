@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::edits::Edit;
 use crate::facts::{FactsError, VmFacts};
 use crate::files::{FilesError, SharedFiles, VMS, check_format};
+use crate::migration::decode_record;
 use crate::owned_config::OwnedConfig;
 use vm_autoscale_model::{
     BeforePrepare, ConfiguredOptions, DecodeError, Format, GuestKind, NodeName, Stored, VmId,
@@ -27,10 +28,10 @@ pub(crate) fn record_path(vm: VmId) -> String {
 /// The record of `vm`; an empty one if there is none.
 pub(crate) fn read_record(files: &impl SharedFiles, vm: VmId) -> Result<Record, FilesError> {
     let path = record_path(vm);
-    let record = files
-        .read(&path)?
-        .map_or(Ok(Record::default()), Record::decode);
-    record.map_err(|why| {
+    let Some(text) = files.read(&path)? else {
+        return Ok(Record::default());
+    };
+    decode_record(files, vm, &text)?.map_err(|why| {
         let remedy = match why {
             DecodeError::Damaged(_) => "; delete that file, and the agent reads the preparation from the VM's notes and args",
             DecodeError::Unknown(_) => "",

@@ -18,8 +18,6 @@ use super::files::{FilesError, NODES, SharedFiles, report_path};
 /// The time between two reports, by which the other nodes notice a dead agent. A start, a stop, and a change of the
 /// configuration, the problems, the releases or the managed guests are reported at once.
 const REPORT_EVERY: Duration = Duration::from_secs(120);
-/// The same for a report that names no interval, as those of 0.2.0.
-const HOURLY: Duration = Duration::from_secs(3600);
 /// The time by which a report can be late after two intervals.
 const LATE: Duration = Duration::from_secs(45);
 /// The largest number of problems that a report lists.
@@ -50,12 +48,12 @@ pub struct AgentReport {
     /// The resource use on this node of each guest with a budget. After a migration, the agent of the new node adds it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub spent: Vec<GuestSpent>,
-    /// The seconds between two reports; `None` means an hour.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    every: Option<u32>,
-    /// The guests that the agent manages on its node; `None` up to version 0.2.0.
+    /// The seconds between two reports.
     #[serde(default)]
-    pub managed: Option<BTreeSet<VmId>>,
+    every: u32,
+    /// The guests that the agent manages on its node.
+    #[serde(default)]
+    pub managed: BTreeSet<VmId>,
     /// The number of problems that `status` shows on the node.
     #[serde(default)]
     pub problem_count: usize,
@@ -70,7 +68,7 @@ pub struct AgentReport {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]
     pub offer: Option<Arc<NodeOffer>>,
-    /// The guests that the agent would manage; `None` up to version 0.5.0, and for rules that this version cannot read.
+    /// The guests that the agent would manage; `None` for rules that this version cannot read.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
@@ -78,7 +76,7 @@ pub struct AgentReport {
     )]
     #[schemars(skip)]
     pub selector: Option<Selector>,
-    /// The address bits of the node's CPUs. An agent that does not count the memory of virtio-mem reports none.
+    /// The address bits of the node's CPUs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]
     pub address_bits: Option<u32>,
@@ -147,8 +145,8 @@ impl AgentReport {
             paused: None,
             load: None,
             spent: Vec::new(),
-            every: None,
-            managed: None,
+            every: REPORT_EVERY.as_secs() as u32,
+            managed: BTreeSet::new(),
             problem_count: 0,
             problems: Vec::new(),
             releases: BTreeMap::new(),
@@ -164,11 +162,11 @@ impl AgentReport {
             .as_secs()
             .div_ceil(check_interval.as_secs().max(1));
         let every = check_interval.as_secs().max(1).saturating_mul(ticks);
-        self.every = Some(u32::try_from(every).unwrap_or(u32::MAX));
+        self.every = u32::try_from(every).unwrap_or(u32::MAX);
     }
 
     fn interval(&self) -> Duration {
-        (self.every).map_or(HOURLY, |seconds| Duration::from_secs(seconds.into()))
+        Duration::from_secs(self.every.into())
     }
 
     /// Adds a problem that lasts.
@@ -240,10 +238,8 @@ pub fn virtio_mem_support(
     files: &impl SharedFiles,
     node: &NodeName,
     address_bits: Option<u32>,
-    now: Moment,
 ) -> Result<Support, FilesError> {
-    let mut reports = BTreeMap::from_iter(AgentReport::read_all(files)?);
-    reports.remove(node);
+    let reports = BTreeMap::from_iter(AgentReport::read_all(files)?);
     let others = files
         .list("nodes")?
         .into_iter()
@@ -254,16 +250,9 @@ pub fn virtio_mem_support(
     let all = of_others
         .chain([address_bits])
         .map(|bits| bits.unwrap_or(USUAL_ADDRESS_BITS));
-    // An agent that was stopped long ago has been removed.
-    let is_older = |report: &AgentReport| {
-        report.address_bits.is_none() && (report.running || report.is_recent(now))
-    };
     Ok(Support {
         address_bits: all.min().unwrap_or(USUAL_ADDRESS_BITS),
         may_change_args: true,
-        is_counted: reports
-            .values()
-            .all(|report| report.as_ref().is_some_and(|report| !is_older(report))),
     })
 }
 
@@ -353,7 +342,6 @@ mod tests {
     fn a_dead_agent_shows_within_five_minutes_unless_it_reports_less_often() {
         let minutes = |count: u64| Moment::default() + Duration::from_secs(count * 60);
         let mut report = AgentReport::new("1", minutes(0), String::new(), None);
-        assert!(report.is_recent(minutes(120)) && !report.is_recent(minutes(121)));
         report.set_interval(Duration::from_secs(10));
         assert!(report.is_recent(minutes(4)) && !report.is_recent(minutes(5)));
         report.set_interval(Duration::from_secs(600));

@@ -1,5 +1,7 @@
 //! Restores the configured options of a VM.
 
+use std::borrow::Cow;
+
 use serde::Serialize;
 
 use vm_autoscale_model::{
@@ -87,14 +89,9 @@ pub fn command(kind: GuestKind, vm: VmId, steps: &[SetCommand]) -> String {
     line
 }
 
-/// Quotes `value` for a shell if needed, for example tags with `;`.
-fn quoted(value: &str) -> String {
-    let plain = |b: u8| b.is_ascii_alphanumeric() || b"_-+.,=".contains(&b);
-    if value.bytes().all(plain) {
-        value.to_owned()
-    } else {
-        format!("'{value}'")
-    }
+/// `value` as one word of a shell, for example tags with `;`. No option contains the character 0.
+fn quoted(value: &str) -> Cow<'_, str> {
+    shlex::try_quote(value).unwrap_or_default()
 }
 
 /// The steps that restore `baseline` in `config`, in order, and warnings about values that cannot be restored exactly.

@@ -8,6 +8,7 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
+use annotate_snippets::{AnnotationKind, Group, Level, Renderer, Snippet};
 use anstyle::{AnsiColor, Style};
 use serde::Serialize;
 
@@ -15,8 +16,6 @@ use vm_autoscale_model::sanitize;
 
 /// The number of faults that are shown; further faults are counted.
 pub const SHOWN: usize = 50;
-/// The number of characters of a source line that are shown.
-const LINE_WIDTH: usize = 100;
 
 /// The layer of a file. The file of the node overrides the file of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, schemars::JsonSchema)]
@@ -163,19 +162,13 @@ impl Source {
     /// writer removes if they are not supported.
     pub fn render(&self, fault: &Fault, color: AnsiColor) -> String {
         let bold = Style::new().bold();
-        let mark = Style::new().bold().fg_color(Some(color.into()));
         let file = self.file(fault.place).unwrap_or(Path::new(""));
-        let mut text = format!("{bold}{}:{bold:#}{fault}\n", file.display());
-        if let Some((line, indent)) = self.line_at(fault.place) {
-            let number = fault.place.line.to_string();
-            let gutter = " ".repeat(number.len());
-            text += &format!(" {number} | {line}\n {gutter} | {indent}{mark}^{mark:#}\n");
-        }
-        text
+        let excerpt = self.excerpt(fault.place, color).unwrap_or_default();
+        format!("{bold}{}:{bold:#}{fault}\n{excerpt}", file.display())
     }
 
-    /// The printable part of the line around `place`, and the blanks up to it.
-    fn line_at(&self, place: Place) -> Option<(String, String)> {
+    /// The line of `place`, unless it can contain secrets.
+    fn excerpt(&self, place: Place, color: AnsiColor) -> Option<String> {
         let source = self.source_file(place)?;
         if source
             .hidden
@@ -185,15 +178,14 @@ impl Source {
             return None;
         }
         let line = lines(&source.text).nth(place.line.checked_sub(1)?)?;
-        let column = place.column.saturating_sub(1);
-        let skip = column.saturating_sub(LINE_WIDTH / 2);
-        let shown: String = line
-            .chars()
-            .skip(skip)
-            .collect::<String>()
-            .replace('\t', " ");
-        let shown = sanitize(shown.trim_end(), LINE_WIDTH);
-        Some((shown, " ".repeat(column - skip)))
+        let line = sanitize(&line.trim_end().replace('\t', " "), usize::MAX);
+        let before = line.chars().take(place.column.saturating_sub(1));
+        let at = before.map(char::len_utf8).sum();
+        let snippet = Snippet::source(&line)
+            .line_start(place.line)
+            .annotation(AnnotationKind::Primary.span(at..at));
+        let renderer = Renderer::styled().error(color.on_default().bold());
+        Some(renderer.render(&[Group::with_level(Level::ERROR).element(snippet)]) + "\n")
     }
 }
 

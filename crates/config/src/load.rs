@@ -18,14 +18,6 @@ use vm_autoscale_model::Settings;
 /// The maximum size of a file. A thousand VMs with a section each need a tenth of it.
 pub const SIZE_MAX: u64 = 1 << 20;
 
-/// The selection in the file that the package installs, the same in every release. While these lines are as shipped, the
-/// cluster's `select.tags` adds to its tag: 0.3.0 used only the node's list, and 0.4.0 only the cluster's, so neither of them
-/// may lose a guest.
-const SHIPPED_SELECTION: &str =
-    "# its own configuration says (sockets x cores, memory).\nselect:\n  tags: [autoscale]\n";
-
-const SHIPPED_TAG: &str = "autoscale";
-
 /// The section `notify`. The crate `notify` reads it, in the same run as the rest of the file.
 pub trait NotifySection: Sized {
     /// YAML text with all subsections of the section.
@@ -130,16 +122,7 @@ pub fn read_over<N: NotifySection>(
 
     // The cluster's file must be valid alone, before the node's file overrides any of it.
     resolved::<N>(&[below]).map_err(LoadError::Cluster)?;
-    let commented_out = SHIPPED_SELECTION.replace("tags", "# tags");
-    let text = &own.text.replace(SHIPPED_SELECTION, &commented_out);
-    let mut config = resolved(&[Text { text, ..own }, below]).map_err(LoadError::Invalid)?;
-    let tags = &mut config.settings.select.tags;
-    if own.text.contains(SHIPPED_SELECTION) && !tags.iter().any(|tag| tag == SHIPPED_TAG) {
-        // `manage` sets the first tag, which must count on every node.
-        tags.push(SHIPPED_TAG.to_owned());
-        config.provenance.show_tags(tags);
-    }
-    Ok(config)
+    resolved(&[own, below]).map_err(LoadError::Invalid)
 }
 
 /// The settings of `texts`; the first text overrides the others.
@@ -213,35 +196,13 @@ mod tests {
     }
 
     #[test]
-    fn the_example_in_the_shipped_file_is_that_of_the_readme_and_loads() {
-        let (start, example) = SHIPPED.split_once(SHIPPED_SELECTION).unwrap();
-        let example = example.replace("\n#", "\n").replacen('#', "", 1);
-        assert!(include_str!("../../../README.md").contains(&format!("select:\n{example}```")));
-        let text = format!("{start}{SHIPPED_SELECTION}{example}");
-        let read = read_over::<NoChannels>(text.as_bytes(), Path::new("node.yaml"), None).unwrap();
-        assert_eq!(
-            (read.warnings.len(), read.settings.select.vms.len()),
-            (0, 1)
-        );
-    }
-
-    #[test]
     fn only_tags_that_the_admin_wrote_override_those_of_the_cluster() {
         let prod = "select: {tags: [prod]}\n";
         for (own, cluster, tags) in [
-            (SHIPPED.to_owned(), prod, "prod autoscale"),
-            (
-                format!("{SHIPPED}  exclude: [101]\ncheck_interval: 7s\n"),
-                prod,
-                "prod autoscale",
-            ),
-            (SHIPPED.to_owned(), "check_interval: 7s\n", "autoscale"),
-            (SHIPPED.replace("[autoscale]", "[mine]"), prod, "mine"),
-            (
-                "select:\n  tags: [autoscale]\n".to_owned(),
-                prod,
-                "autoscale",
-            ),
+            (SHIPPED, prod, "prod"),
+            (SHIPPED, "check_interval: 7s\n", "autoscale"),
+            ("select:\n  # tags: [autoscale]\n", prod, "prod"),
+            ("select:\n  tags: [autoscale]\n", prod, "autoscale"),
         ] {
             let cluster = Some((Path::new("cluster.yaml"), cluster));
             let read = read_over::<NoChannels>(own.as_bytes(), Path::new("node.yaml"), cluster);

@@ -127,13 +127,6 @@ impl Provenance {
         self
     }
 
-    /// Shows `tags` as the value of `select.tags`.
-    pub(super) fn show_tags(&mut self, tags: &[String]) {
-        for effective in self.node.iter_mut().filter(|it| it.key == "select.tags") {
-            effective.value = format!("[{}]", tags.join(", "));
-        }
-    }
-
     /// The settings of the node itself.
     pub fn node(&self) -> &[Effective] {
         &self.node

@@ -28,9 +28,6 @@ use super::units::Scalar;
 use super::units::WrittenLimit;
 use vm_autoscale_model::{Bound, sanitize};
 
-/// The keys that had another name in an earlier release: section, key and former name. A file can use either name.
-const FORMER_NAMES: [(&str, &str, &str); 1] = [("host", "failover_fit", "fit_elsewhere")];
-
 /// A mapping of the file.
 pub struct Section<'a> {
     entries: &'a [Entry],
@@ -321,7 +318,7 @@ impl<'a> Section<'a> {
 
     /// Reports all keys that were not read as unknown.
     pub fn finish(self) {
-        let unknown = |entry: &&Entry| !self.queried_keys.contains(&self.present_name(entry));
+        let unknown = |entry: &&Entry| !self.queried_keys.contains(&entry.key.as_str());
         for entry in self.entries.iter().filter(unknown) {
             self.report.unknown(Unknown {
                 place: entry.place,
@@ -348,27 +345,8 @@ impl<'a> Section<'a> {
         };
         self.report
             .register_key(|| path_of(&self.pattern, key), spec);
-        // The entries of the node's file come before those of the cluster's file.
-        let entries = self.entries.iter();
-        let mut found = entries.filter(|entry| self.present_name(entry) == key);
-        let entry = found.next()?;
-        let is_twin =
-            |other: &&Entry| other.key != entry.key && other.place.layer == entry.place.layer;
-        if let Some(twin) = found.find(is_twin) {
-            let message = format!("the same setting as {:?}", entry.key);
-            let path = self.key_path(&twin.key);
-            self.report
-                .fault(twin.place, &path, message, Some("remove one of the two"));
-        }
+        let entry = self.entries.iter().find(|entry| entry.key == key)?;
         Some(&entry.value)
-    }
-
-    /// The name that the key of `entry` has in this version.
-    fn present_name<'e>(&self, entry: &'e Entry) -> &'e str {
-        let mut names = FORMER_NAMES.into_iter();
-        let renamed =
-            names.find(|(section, _, former)| *section == self.pattern && *former == entry.key);
-        renamed.map_or(entry.key.as_str(), |(_, key, _)| key)
     }
 
     fn key_path(&self, key: &str) -> String {

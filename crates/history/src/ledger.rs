@@ -227,14 +227,8 @@ impl Reader {
     /// The segments that begin between `from` and `to`, and the previous and the next segment of each VM. They are
     /// sorted by VM and time.
     fn segments(&self, vm: Option<VmId>, from: i64, to: i64) -> rusqlite::Result<Vec<Row>> {
-        // The agent adds the table to the file of an earlier version when it starts.
-        let with = if self.db.table_exists(None, "label")? {
-            ""
-        } else {
-            "WITH label (guest, t, steady, pool, tags) AS (SELECT 0, 0, 0, '', '' WHERE false)"
-        };
-        let mut select = self.db.prepare(&format!(
-            "{with} SELECT g.id, g.vmid, g.name, l.plan, l.t, l.ms, l.cpu_ms, l.core_us, l.mem_ms, l.mib_ms, l.open,
+        let mut select = self.db.prepare(
+            "SELECT g.id, g.vmid, g.name, l.plan, l.t, l.ms, l.cpu_ms, l.core_us, l.mem_ms, l.mib_ms, l.open,
                     g.kind, g.uuid, b.pool, ifnull(b.tags, ''), b.t IS l.t
              FROM guest g CROSS JOIN ledger l ON l.guest = g.id
                AND l.t >= ifnull((SELECT max(t) FROM ledger WHERE guest = g.id AND t < ?1), ?1)
@@ -242,7 +236,7 @@ impl Reader {
              LEFT JOIN label b ON b.guest = g.id AND (b.t, b.steady) = (SELECT t, steady FROM label
                WHERE guest = g.id AND (t, steady) >= (l.t, l.steady) ORDER BY t, steady LIMIT 1)
              WHERE ?3 IS NULL OR g.vmid = ?3 ORDER BY g.vmid, g.id, l.t",
-        ))?;
+        )?;
         let rows = select.query_map(params![from, to, vm.map(VmId::get)], |row| {
             let vmid = VmId::try_from(row.get::<_, u32>(1)?);
             Ok(Row {

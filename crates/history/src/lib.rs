@@ -18,7 +18,7 @@ mod store;
 mod trends;
 mod usage;
 
-pub use ledger::csv::quoted as csv_cell;
+pub use ledger::csv::csv_table;
 pub use ledger::past::{PastGuest, write_past_ledger};
 pub use ledger::{BilledGuest, Customer, CustomerKey, LateStart, Ledger, Line, Money, Total};
 pub use needs::{DailyPeak, NeedSpan};

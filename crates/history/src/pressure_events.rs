@@ -10,18 +10,15 @@ use rusqlite::params;
 use strum::VariantArray;
 
 use super::reader::{HistoryError, Reader};
-use super::store::{DAY, Guest, Store, StoreError, guest_id, has_table};
+use super::store::{DAY, Guest, Store, StoreError, guest_id};
 use vm_autoscale_model::report::{PressureEvent, PressureKind};
-use vm_autoscale_model::{Mib, Moment, Resource, VmId, is_little_available};
+use vm_autoscale_model::{Moment, Resource, VmId};
 
-/// An older file gets this table when the agent opens it, and earlier releases ignore it. `day` counts from 1970, and
-/// the times are in milliseconds. `size` is that at `seen`, and `largest` that of the whole day, in cores or MiB.
+/// `day` counts from 1970, and the times are in milliseconds. `size` is that at `seen`, and `largest` that of the whole day, in cores or MiB.
 pub(super) const TABLE: &str =
     "CREATE TABLE IF NOT EXISTS sign (guest INTEGER, day INTEGER, resource TEXT, kind TEXT,
   seen INTEGER, ends INTEGER, size REAL, largest REAL, PRIMARY KEY (guest, day, resource, kind)) WITHOUT ROWID";
 const KEPT_DAYS: i64 = 400;
-/// The name under which 0.3.0 stored any rise of a paging counter, however much memory was available.
-const UNCHECKED_PRESSURE: &str = "pressure";
 /// A pressure event ends if its guest is not read for this time.
 const UNREAD: Duration = Duration::from_secs(150);
 /// The time after which the row of a lasting pressure event is written again.
@@ -234,8 +231,7 @@ impl Store {
 
 impl Reader {
     /// The pressure events of CPU and of memory that `vm` showed since `from`: one for each kind and day with the largest
-    /// size, and those that last at `now`. Pressure that 0.3.0 has stored is left out if the samples of its day show
-    /// ample memory.
+    /// size, and those that last at `now`.
     pub fn pressure_events(
         &self,
         vm: VmId,
@@ -245,10 +241,6 @@ impl Reader {
         let (guest, _) = self.guest(vm)?;
         let read = || {
             let mut pressure_events = [Vec::new(), Vec::new()];
-            // The agent has not opened the file of an earlier release yet.
-            if !has_table(&self.db, "sign")? {
-                return Ok(pressure_events);
-            }
             let query = "SELECT resource, kind, seen, ends, size, largest FROM sign WHERE guest = ?1 AND seen >= ?2";
             let mut select = self.db.prepare(query)?;
             let mut rows = select.query([guest, from.as_millis()])?;
@@ -256,9 +248,6 @@ impl Reader {
                 let (resource, kind, seen, ends, size, largest) =
                     <(String, String, i64, i64, f64, f64)>::try_from(row)?;
                 let (last, ends) = (Moment::from_millis(seen), Moment::from_millis(ends));
-                if kind == UNCHECKED_PRESSURE && self.had_ample_memory(guest, seen / 1000, size)? {
-                    continue;
-                }
                 // A later release can know more kinds, and each of them forbids a size.
                 let kind = kind.parse().unwrap_or(PressureKind::Pressure);
                 let pressure_event = |size, lasts| PressureEvent {
@@ -278,17 +267,6 @@ impl Reader {
             Ok(pressure_events)
         };
         read().map_err(|why| self.unreadable(why))
-    }
-
-    /// Whether the samples show that much of `size` was available during the whole day of the second `t`.
-    fn had_ample_memory(&self, guest: i64, t: i64, size: f64) -> rusqlite::Result<bool> {
-        let (day, mut rows) = (t - t.rem_euclid(DAY), Vec::new());
-        self.collect(guest, 2, day, day + DAY, &mut rows)?;
-        let known = rows.iter().filter(|(_, row)| row.memory.seconds > 0);
-        let peak = known.map(|(_, row)| row.memory.peak.unsigned_abs()).max();
-        Ok(peak.is_some_and(|peak| {
-            !is_little_available(Mib(peak), Mib::from_f64(size).saturating_sub(Mib(peak)))
-        }))
     }
 }
 

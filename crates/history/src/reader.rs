@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use rusqlite::{Connection, OpenFlags};
 
 use super::store::limits::{self, LimitsSince};
-use super::store::{BUSY, Guest, LEVELS, VERSION, last_guest, row};
+use super::store::{BUSY, Guest, LEVELS, VERSION, last_guest, migrate, row};
 use super::usage::Row;
 use vm_autoscale_host::clock;
 use vm_autoscale_model::{Moment, VmId};
@@ -39,6 +39,7 @@ pub struct Reader {
 }
 
 impl Reader {
+    /// Opens the database at `path`. One of an earlier version is converted first.
     pub fn open(path: &Path) -> Result<Self, HistoryError> {
         if matches!(path.try_exists(), Ok(false)) {
             return Err(HistoryError::Missing(path.to_owned()));
@@ -48,6 +49,12 @@ impl Reader {
         let opened = Connection::open_with_flags(&path, flags).and_then(|db| {
             db.busy_timeout(BUSY)?;
             let version: i64 = db.query_row("PRAGMA user_version", [], |row| row.get(0))?;
+            if (1..VERSION).contains(&version) {
+                let mut writer = Connection::open(&path)?;
+                writer.busy_timeout(BUSY)?;
+                migrate(&mut writer)?;
+                return Ok((db, VERSION));
+            }
             Ok((db, version))
         });
         match opened {
@@ -120,7 +127,7 @@ impl Reader {
     ) -> Result<Vec<(i64, Row)>, HistoryError> {
         let (guest, _) = self.guest(vm)?;
         let mut rows = Vec::new();
-        let read = self.collect(guest, level, from, to, &mut rows);
+        let read = collect(&self.db, guest, level, from, to, &mut rows);
         read.map_err(|why| self.unreadable(why))?;
         if level == 0 {
             return Ok(rows);
@@ -145,53 +152,53 @@ impl Reader {
         let guest = guest.filter(|(_, last)| self.only.as_ref().is_none_or(|only| last.is(only)));
         guest.ok_or(HistoryError::NoSamples(vm))
     }
+}
 
-    /// Adds the rows of the VM `guest` to `rows`: see [`Self::rows`].
-    pub(super) fn collect(
-        &self,
-        guest: i64,
-        level: usize,
-        from: i64,
-        to: i64,
-        rows: &mut Vec<(i64, Row)>,
-    ) -> rusqlite::Result<()> {
-        let (table, columns) = (LEVELS[level].table, LEVELS[level].columns());
-        // The span that contains the last minute is rolled up when the next span starts.
-        let closed = match level {
-            0 => to,
-            _ => {
-                let last = "SELECT max(t) FROM minute WHERE t < ?1";
-                let until = to.max(seconds(clock::now()) + 1);
-                let last: Option<i64> = self.db.query_row(last, [until], |row| row.get(0))?;
-                last.map_or(to, |last| LEVELS[level].batch_span(last).start)
-                    .min(to)
-            }
-        };
+/// Adds the rows of the VM `guest` to `rows`: see [`Reader::rows`].
+pub(super) fn collect(
+    db: &Connection,
+    guest: i64,
+    level: usize,
+    from: i64,
+    to: i64,
+    rows: &mut Vec<(i64, Row)>,
+) -> rusqlite::Result<()> {
+    let (table, columns) = (LEVELS[level].table, LEVELS[level].columns());
+    // The span that contains the last minute is rolled up when the next span starts.
+    let closed = match level {
+        0 => to,
+        _ => {
+            let last = "SELECT max(t) FROM minute WHERE t < ?1";
+            let until = to.max(seconds(clock::now()) + 1);
+            let last: Option<i64> = db.query_row(last, [until], |row| row.get(0))?;
+            last.map_or(to, |last| LEVELS[level].batch_span(last).start)
+                .min(to)
+        }
+    };
 
-        // The minutes of all VMs are sorted by time. A search for each one is faster than reading those of all VMs.
-        let each_minute = "WITH RECURSIVE span(t) AS (
+    // The minutes of all VMs are sorted by time. A search for each one is faster than reading those of all VMs.
+    let each_minute = "WITH RECURSIVE span(t) AS (
               SELECT max((?2 + 59) / 60 * 60, (SELECT min(t) FROM minute))
               UNION ALL SELECT t + 60 FROM span WHERE t + 60 < ?3 AND t < (SELECT max(t) FROM minute))";
-        let (with, from_table) = match level {
-            0 => (each_minute, "span CROSS JOIN minute USING (t)"),
-            _ => ("", table),
-        };
-        let query = format!(
-            "{with} SELECT {columns}, t FROM {from_table} WHERE guest = ?1 AND t >= ?2 AND t < ?3 ORDER BY t"
-        );
-        let mut select = self.db.prepare(&query)?;
-        for found in select.query_map([guest, from, closed], |found| {
-            Ok((found.get(11)?, row(found)?))
-        })? {
-            rows.push(found?);
-        }
-
-        // The time that is not rolled up yet comes from the next finer level.
-        if closed < to {
-            self.collect(guest, level - 1, from.max(closed), to, rows)?;
-        }
-        Ok(())
+    let (with, from_table) = match level {
+        0 => (each_minute, "span CROSS JOIN minute USING (t)"),
+        _ => ("", table),
+    };
+    let query = format!(
+        "{with} SELECT {columns}, t FROM {from_table} WHERE guest = ?1 AND t >= ?2 AND t < ?3 ORDER BY t"
+    );
+    let mut select = db.prepare(&query)?;
+    for found in select.query_map([guest, from, closed], |found| {
+        Ok((found.get(11)?, row(found)?))
+    })? {
+        rows.push(found?);
     }
+
+    // The time that is not rolled up yet comes from the next finer level.
+    if closed < to {
+        collect(db, guest, level - 1, from.max(closed), to, rows)?;
+    }
+    Ok(())
 }
 
 /// Converts a time to seconds since 1970.

@@ -18,9 +18,8 @@ CREATE TABLE ledger (guest INTEGER, t INTEGER, steady INTEGER, ms INTEGER, plan 
   cpu_ms INTEGER, core_us INTEGER, mem_ms INTEGER, mib_ms INTEGER, open INTEGER, PRIMARY KEY (t, guest, steady)) WITHOUT ROWID;
 CREATE INDEX ledger_of_guest ON ledger (guest, t);
 ";
-/// The tables that the file of an earlier version lacks. That version can still use a file with them. `label` has the
-/// pool and the tags of each segment, and `origin` the time of the first write.
-pub(super) const ADDED_TABLES: &str = "
+/// `label` has the pool and the tags of each segment, and `origin` the time of the first write.
+pub(super) const LABELS: &str = "
 CREATE TABLE IF NOT EXISTS label (guest INTEGER, t INTEGER, steady INTEGER, pool TEXT, tags TEXT NOT NULL,
   PRIMARY KEY (guest, t, steady)) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS origin (t INTEGER NOT NULL);
@@ -168,7 +167,7 @@ fn spent(db: &Connection, now: Moment, zone: &Zone) -> rusqlite::Result<LocalBud
     };
     // If several VMs had the same VMID, the newest is the last row and replaces the others in the map.
     let sums = "SELECT g.vmid, g.kind, g.uuid, g.name, sum(core_us), sum(mib_ms),
-          sum(iif(t >= ?3 AND t < ?4, core_us, 0)), sum(iif(t >= ?3 AND t < ?4, mib_ms, 0)), g.*
+          sum(iif(t >= ?3 AND t < ?4, core_us, 0)), sum(iif(t >= ?3 AND t < ?4, mib_ms, 0)), g.uid
         FROM ledger CROSS JOIN guest g ON g.id = ledger.guest WHERE t >= ?1 AND t < ?2 AND plan != ''
         GROUP BY g.id ORDER BY g.id";
     let since = |until, core_us: i64, mib_ms: i64| PeriodConsumption {
@@ -186,7 +185,7 @@ fn spent(db: &Connection, now: Moment, zone: &Zone) -> rusqlite::Result<LocalBud
             vmid: vmid.map_err(|_| rusqlite::Error::IntegralValueOutOfRange(0, 0))?,
             kind: kind(&row.get::<_, String>(1)?),
             uuid: row.get(2)?,
-            uid: super::store::stored_uid(row),
+            uid: row.get(8)?,
             name: row.get(3)?,
         };
         let spent = BudgetUse {

@@ -3,6 +3,7 @@
 mod file;
 mod levels;
 pub(super) mod limits;
+mod migration;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,12 +14,13 @@ use rusqlite::{Connection, ErrorCode, OptionalExtension, Transaction, params};
 use super::rollup::{roll_up, truncate};
 use super::usage::{Limits, Row};
 use file::check;
-pub(super) use file::{has_table, set_aside};
+pub(super) use file::set_aside;
 pub(super) use levels::{DAY, LEVELS, Level};
+pub(super) use migration::migrate;
 use vm_autoscale_model::{GuestKind, Identity, Mib, VmId, VmName, VmView};
 
 /// The version of the tables (`PRAGMA user_version`).
-pub(super) const VERSION: i64 = 1;
+pub(super) const VERSION: i64 = 2;
 /// The time that a statement waits for another process that writes, such as `sqlite3`.
 pub(super) const BUSY: Duration = Duration::from_secs(2);
 
@@ -251,21 +253,16 @@ pub(super) fn null_if_unmeasured(seconds: i64) -> impl Fn(i64) -> Option<i64> {
     move |value| (seconds > 0).then_some(value)
 }
 
-/// The `uid` in a row of `guest`. A reader can meet a database to which no writer has added the column yet.
-pub(super) fn stored_uid(row: &rusqlite::Row<'_>) -> Option<String> {
-    row.get("uid").unwrap_or_default()
-}
-
 /// The row ID in the table `guest` of the last VM with the number `vm`, and that VM.
 pub(super) fn last_guest(db: &Connection, vm: VmId) -> rusqlite::Result<Option<(i64, Guest)>> {
     let query =
-        "SELECT id, kind, uuid, name, * FROM guest WHERE vmid = ?1 ORDER BY id DESC LIMIT 1";
+        "SELECT id, kind, uuid, name, uid FROM guest WHERE vmid = ?1 ORDER BY id DESC LIMIT 1";
     let guest = |row: &rusqlite::Row<'_>| {
         let guest = Guest {
             vmid: vm,
             kind: kind(&row.get::<_, String>(1)?),
             uuid: row.get(2)?,
-            uid: stored_uid(row),
+            uid: row.get(4)?,
             name: row.get(3)?,
         };
         Ok((row.get(0)?, guest))

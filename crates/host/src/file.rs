@@ -138,8 +138,7 @@ pub fn read_counters(path: &Path) -> Result<String, ReadError> {
 /// Reads `path` as text of at most `most` bytes.
 pub fn read_text_up_to(path: &Path, most: u64) -> Result<String, ReadError> {
     let bytes = read_bounded(path, most)?;
-    Ok(String::from_utf8(bytes)
-        .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()))
+    Ok(String::from_utf8_lossy_owned(bytes))
 }
 
 /// Passes the lines of `path` to `take` one by one, until `take` returns `Break`. The whole file is never in memory.

@@ -2,10 +2,11 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use tokio::task::{JoinHandle, spawn_blocking};
 
-/// At most one task at a time, so that work that hangs occupies one thread. No method waits.
+/// At most one task at a time, so that work that hangs occupies one thread.
 #[derive(Debug)]
 pub struct Job<T>(Option<JoinHandle<T>>);
 
@@ -40,6 +41,29 @@ impl<T: Send + 'static> Job<T> {
         self.0 = None;
         result.ok()
     }
+
+    /// As [`Self::take_result`], but waits at most `limit` for the end.
+    pub async fn wait(&mut self, limit: Duration) -> Option<T> {
+        let result = tokio::time::timeout(limit, self.0.as_mut()?).await.ok()?;
+        self.0 = None;
+        result.ok()
+    }
+
+    /// Runs `work` in a thread that may block, and waits at most `limit` for it. After a longer time, the next calls start nothing and do
+    /// not wait, until one of them returns the late result.
+    pub async fn run_within(
+        &mut self,
+        limit: Duration,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        let limit = if self.is_idle() {
+            limit
+        } else {
+            Duration::ZERO
+        };
+        self.start_blocking(work);
+        self.wait(limit).await
+    }
 }
 
 #[cfg(test)]
@@ -64,6 +88,22 @@ mod tests {
         assert_eq!(job.take_result(), None);
         gate.send(1).unwrap();
         assert_eq!(result(&mut job).await, Some(1));
+    }
+
+    #[tokio::test]
+    async fn nobody_waits_twice_for_work_that_hangs() {
+        let (gate, closed) = std::sync::mpsc::channel();
+        let mut job = Job::default();
+        let hanging = move || closed.recv().unwrap();
+        assert_eq!(
+            job.run_within(Duration::from_millis(1), hanging).await,
+            None
+        );
+        let long = Duration::from_secs(3600);
+        assert_eq!(job.run_within(long, || 2).await, None);
+        gate.send(1).unwrap();
+        assert_eq!(job.wait(long).await, Some(1));
+        assert_eq!(job.run_within(long, || 2).await, Some(2));
     }
 
     #[tokio::test]

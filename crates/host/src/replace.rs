@@ -45,7 +45,12 @@ pub fn write_atomic_via(
         // The error of the write is reported, not an error of the removal.
         let _ = fs::remove_file(temporary);
     }
-    written
+    written?;
+    // The new name is an entry of the directory. The file is in place, so a failure here is no failed write.
+    if let Some(directory) = path.parent().filter(|_| how.to_disk) {
+        let _ = fs::File::open(directory).and_then(|directory| directory.sync_all());
+    }
+    Ok(())
 }
 
 fn write_new(path: &Path, bytes: &[u8], how: WriteOptions) -> io::Result<()> {

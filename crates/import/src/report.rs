@@ -1,7 +1,6 @@
 //! The report about each setting of the old file.
 
-use serde::ser::SerializeStruct;
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 use strum::VariantArray;
 
 use vm_autoscale_config::{Fault, FaultKind};
@@ -48,8 +47,8 @@ pub fn counts(lines: &[Line]) -> String {
 }
 
 /// A line of the report, without secrets.
-#[derive(Debug, Clone, PartialEq, Eq, schemars::JsonSchema)]
-#[schemars(rename = "ImportLine", transform = vm_autoscale_model::schema::former_key("result", "fate"))]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, schemars::JsonSchema)]
+#[schemars(rename = "ImportLine")]
 pub struct Line {
     /// The line in the old file; `None` if no single line is the source, as for a default of the old tool.
     pub line: Option<usize>,
@@ -62,29 +61,6 @@ pub struct Line {
     /// The new value, if it is not secret.
     pub value: Option<String>,
     pub why: Option<String>,
-}
-
-impl Serialize for Line {
-    /// The result is also in the key `fate`, its name in the first release.
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self {
-            line,
-            result,
-            old,
-            new,
-            value,
-            why,
-        } = self;
-        let mut fields = serializer.serialize_struct("Line", 7)?;
-        fields.serialize_field("line", line)?;
-        fields.serialize_field("result", result)?;
-        fields.serialize_field("fate", result)?;
-        fields.serialize_field("old", old)?;
-        fields.serialize_field("new", new)?;
-        fields.serialize_field("value", value)?;
-        fields.serialize_field("why", why)?;
-        fields.end()
-    }
 }
 
 impl Line {

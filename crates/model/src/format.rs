@@ -52,10 +52,13 @@ pub enum Format {
 }
 
 impl Format {
-    /// The version that this program reads and writes. When an earlier release would misread new data, give the format
-    /// an arm with the next version, and keep reading the earlier ones.
+    /// The version that this program writes. When an earlier release would misread new data, raise it, and convert the earlier files
+    /// where they are opened.
     pub const fn version(self) -> u32 {
-        1
+        match self {
+            Self::State | Self::Preparation => 2,
+            _ => 1,
+        }
     }
 
     /// Whether the data have their version in a field `version` of their own. All others get the key `format`.
@@ -66,21 +69,25 @@ impl Format {
         )
     }
 
-    /// Checks that a file with the text `json` may be replaced or removed. A damaged file may.
-    pub fn check(self, json: impl AsRef<[u8]>) -> Result<(), UnknownFormat> {
+    /// The version of a file with the text `json`.
+    pub fn version_of(self, json: impl AsRef<[u8]>) -> u64 {
         let header: Header = serde_json::from_slice(json.as_ref()).unwrap_or_default();
         let version = if self.has_version_field() {
             header.version
         } else {
             header.format
         };
+        version.as_u64().unwrap_or(1)
+    }
+
+    /// Checks that a file with the text `json` may be replaced or removed. A damaged file may.
+    pub fn check(self, json: impl AsRef<[u8]>) -> Result<(), UnknownFormat> {
+        let found = self.version_of(json);
         let known = self.version();
-        match version.as_u64() {
-            Some(found) if found == 0 || found > known.into() => {
-                Err(UnknownFormat { found, known })
-            }
-            _ => Ok(()),
+        if found == 0 || found > known.into() {
+            return Err(UnknownFormat { found, known });
         }
+        Ok(())
     }
 }
 
@@ -119,7 +126,6 @@ pub trait Stored: Serialize + DeserializeOwned {
         })
     }
 
-    /// Reads the JSON text of this or an earlier release.
     fn decode(json: impl AsRef<[u8]>) -> Result<Self, DecodeError> {
         Self::FORMAT.check(json.as_ref())?;
         Ok(serde_json::from_slice(json.as_ref())?)

@@ -11,7 +11,6 @@ use super::{Amount, Capability, Method, Mib, Reading, Reason, Size};
 /// The crates that know Proxmox VE create it, so `decide` needs no knowledge of Proxmox VE.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct MethodState {
-    #[serde(rename = "lever")]
     pub method: Method,
     /// Whether the method moves now, and the reason if it does not.
     pub capability: Capability,
@@ -20,7 +19,6 @@ pub struct MethodState {
     /// The size that the guest can use at this position: online vCPUs, memory outside of the balloon.
     pub allocation: Reading<Amount>,
     /// The largest size that the running guest can have with this method.
-    #[serde(rename = "ceiling")]
     pub reach: Amount,
     /// The sizes at which the method can stop.
     pub stops: Stops,
@@ -47,7 +45,6 @@ pub enum Stops {
         size: Size,
     },
     /// Every multiple of `grain`, except those between `from` and `to`.
-    #[serde(rename = "WithGap")]
     Skipping {
         /// The step outside of the skipped sizes.
         grain: Size,

@@ -45,7 +45,6 @@ pub struct Plan {
     /// The options that people changed by hand, with the time for which the agent keeps them. Each edit appears once.
     pub by_hand: Vec<HeldByHand>,
     /// The memory that guests of the node may use but do not occupy yet.
-    #[serde(rename = "memory_promised")]
     pub memory_committed: Mib,
     /// The memory that is free for starting guests; `None` if the available memory is unknown.
     #[serde(skip)]
@@ -98,12 +97,10 @@ pub struct MemoryCapacity {
     /// The memory that is committed neither to a guest nor to a `make-room` request.
     pub can_start: Mib,
     /// The same after reclaiming all idle memory, within the safe limit of overcommit.
-    #[serde(rename = "can_start_after_giving_way")]
     pub can_start_after_reclaiming: Mib,
     /// The memory that is still missing for starts, `make-room` requests and refused scale-ups.
     pub lacks: Mib,
     /// The part of `lacks` that no VM can give.
-    #[serde(rename = "lacks_after_giving_way")]
     pub lacks_after_reclaiming: Mib,
     /// How far the node is overcommitted, and how far that is safe.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -197,7 +194,6 @@ pub struct Verdict {
     /// The present size.
     pub allocation: Reading<Amount>,
     /// The method for this resource, if there is one.
-    #[serde(rename = "lever")]
     pub method: Option<Method>,
     /// The minimum, in whole steps of the method.
     pub min: Option<Amount>,

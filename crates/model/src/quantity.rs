@@ -1,10 +1,10 @@
 //! Quantities with units: cores, mebibytes, percentages.
 
 use std::fmt;
-use std::iter::Sum;
 use std::ops::{Add, Mul, Sub};
 use std::str::FromStr;
 
+use derive_more::Sum;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -17,7 +17,7 @@ pub struct QuantityError {
 
 /// CPU capacity in cores, stored in thousandths so that equal amounts compare equal. Never negative.
 #[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, schemars::JsonSchema,
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, schemars::JsonSchema, Sum,
 )]
 #[schemars(with = "f64", description = "A number of cores.")]
 pub struct Cores(u32);
@@ -71,12 +71,6 @@ impl Add for Cores {
     }
 }
 
-impl Sum for Cores {
-    fn sum<I: Iterator<Item = Self>>(iter: I) -> Self {
-        iter.fold(Self::ZERO, Add::add)
-    }
-}
-
 impl fmt::Display for Cores {
     /// `4`, `0.5`, `3.27`: at most two decimals, no trailing zeros.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -110,6 +104,7 @@ impl<'de> Deserialize<'de> for Cores {
     Serialize,
     Deserialize,
     schemars::JsonSchema,
+    Sum,
 )]
 #[serde(transparent)]
 pub struct Mib(pub u64);
@@ -148,12 +143,6 @@ impl Add for Mib {
     type Output = Self;
     fn add(self, other: Self) -> Self {
         Self(self.0.saturating_add(other.0))
-    }
-}
-
-impl Sum for Mib {
-    fn sum<I: Iterator<Item = Self>>(iter: I) -> Self {
-        iter.fold(Self::ZERO, Add::add)
     }
 }
 

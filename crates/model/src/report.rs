@@ -202,7 +202,6 @@ pub struct ResourceNeed {
     #[serde(default)]
     pub may_be_cache: bool,
     /// The source of `peak`.
-    #[serde(rename = "evidence")]
     pub days_of_data: Option<DaysOfData>,
     /// The time that the data covers, in days.
     pub days: f64,

@@ -27,7 +27,6 @@ pub struct ScalingRange {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_test: bool,
     /// What separates the two ranges.
-    #[serde(rename = "gap")]
     pub hindrance: Option<Hindrance>,
     /// Whether somebody should act.
     pub needs_attention: bool,
@@ -72,7 +71,6 @@ pub enum Hindrance {
         /// The largest size that the node can back.
         most: f64,
         /// Whether the node runs VMs that give no memory for growth, because they are not managed or have no limit for their memory.
-        #[serde(rename = "has_unmanaged_vms")]
         has_vms_without_range: bool,
     },
     /// The vCPUs grow only by the factor that the memory can count on.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::generate::SchemaSettings;
-use schemars::{JsonSchema, Schema, SchemaGenerator};
+use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 /// The start of a reference to a definition.
@@ -20,19 +20,6 @@ pub struct Seconds;
 #[derive(JsonSchema)]
 #[schemars(with = "String", extend("format" = "date"))]
 pub struct Date;
-
-/// For `#[schemars(transform = …)]`: the output has the value of `key` in the key `former` too.
-pub fn former_key(key: &'static str, former: &'static str) -> impl FnMut(&mut Schema) {
-    move |schema| {
-        if let Some(properties) = schema.get_mut("properties") {
-            properties[former] = properties[key].clone();
-            properties[former]["description"] = format!("The former name of `{key}`.").into();
-        }
-        if let Some(Value::Array(required)) = schema.get_mut("required") {
-            required.push(former.into());
-        }
-    }
-}
 
 /// The schema of all values with the keys and types of `example`, for a type that computes its keys.
 pub fn shaped_like(example: &Value) -> Value {

@@ -1,15 +1,32 @@
 //! Sizes for code that serves both resources.
 
 use std::iter::Sum;
-use std::ops::{Add, AddAssign, Div, Mul, Neg, Sub, SubAssign};
+use std::ops::Div;
 
+use derive_more::{Add, AddAssign, Into, Mul, Neg, Sub, SubAssign};
 use serde::{Deserialize, Serialize};
 
 use super::{Amount, Cores, Mib};
 
 /// A size in the unit of its resource: cores or mebibytes. Unlike an [`Amount`], it can be negative, as a difference, and
 /// infinite, as an absent limit. [`Resource::amount`](super::Resource::amount) converts it back.
-#[derive(Debug, Clone, Copy, Default, PartialEq, PartialOrd, Serialize, Deserialize)]
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    Default,
+    PartialEq,
+    PartialOrd,
+    Serialize,
+    Deserialize,
+    Add,
+    AddAssign,
+    Into,
+    Mul,
+    Neg,
+    Sub,
+    SubAssign,
+)]
 #[serde(transparent)]
 pub struct Size(pub f64);
 
@@ -53,52 +70,6 @@ impl From<Amount> for Size {
     }
 }
 
-impl From<Size> for f64 {
-    fn from(size: Size) -> Self {
-        size.0
-    }
-}
-
-impl Add for Size {
-    type Output = Self;
-    fn add(self, other: Self) -> Self {
-        Self(self.0 + other.0)
-    }
-}
-
-impl Sub for Size {
-    type Output = Self;
-    fn sub(self, other: Self) -> Self {
-        Self(self.0 - other.0)
-    }
-}
-
-impl Neg for Size {
-    type Output = Self;
-    fn neg(self) -> Self {
-        Self(-self.0)
-    }
-}
-
-impl AddAssign for Size {
-    fn add_assign(&mut self, other: Self) {
-        *self = *self + other;
-    }
-}
-
-impl SubAssign for Size {
-    fn sub_assign(&mut self, other: Self) {
-        *self = *self - other;
-    }
-}
-
-impl Mul<f64> for Size {
-    type Output = Self;
-    fn mul(self, factor: f64) -> Self {
-        Self(self.0 * factor)
-    }
-}
-
 impl Div<f64> for Size {
     type Output = Self;
     fn div(self, divisor: f64) -> Self {
@@ -116,6 +87,6 @@ impl Div for Size {
 
 impl Sum for Size {
     fn sum<I: Iterator<Item = Self>>(sizes: I) -> Self {
-        sizes.fold(Self::ZERO, Add::add)
+        sizes.fold(Self::ZERO, |sum, size| sum + size)
     }
 }

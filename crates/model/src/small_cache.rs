@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Amount, Moment};
+use crate::Amount;
 
 /// A guest keeps reading from its disks with a full page cache, and does not grow for it.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -20,8 +20,6 @@ pub struct SmallCache {
 pub enum CacheObstacle {
     /// `memory.grow_for_cache` is off.
     Off,
-    /// Only from version 0.6.0: the reads are large, as those of a backup.
-    Stream,
     /// The guest has a price or a budget.
     Billed,
     /// The admin has set no maximum.
@@ -34,9 +32,4 @@ pub enum CacheObstacle {
     NotAutomatic,
     /// The node has no memory that nobody else wants.
     NoIdleMemory,
-    /// Only from version 0.6.0: the reads did not fall at the maximum.
-    DidNotHelp {
-        /// The time of the next attempt.
-        until: Moment,
-    },
 }

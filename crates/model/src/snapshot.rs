@@ -179,11 +179,9 @@ pub struct VmView {
     /// The reason why the configuration is not readable. The guest is not changed then.
     pub unreadable: Option<String>,
     /// The options as the admin configured them, without the agent's changes.
-    #[serde(rename = "owner_settings")]
     pub configured_options: ConfiguredOptions,
     pub can: Capabilities,
     /// The states of the methods.
-    #[serde(rename = "levers")]
     pub methods: Vec<MethodState>,
     /// The methods that have a value of the agent, in the file or in the running guest.
     pub set_by_agent: Vec<Method>,
@@ -234,7 +232,6 @@ pub struct ContainerView {
     pub hard_limit: Option<Mib>,
     /// The memory that is reserved on the node for sudden growth of the container, including the gap below its hard limit. Its configured limit is not
     /// committed, because the limits of a node's containers usually add up to more than it has.
-    #[serde(rename = "growth_room")]
     pub growth_capacity: Mib,
 }
 
@@ -270,7 +267,6 @@ impl VmView {
 pub struct CpuView {
     /// The largest useful number of vCPUs before a power cycle: sockets × cores, or the number of node CPUs to which
     /// the VM is bound.
-    #[serde(rename = "ceiling")]
     pub most_vcpus: u32,
     /// vCPUs according to the active configuration.
     pub configured: u32,
@@ -340,7 +336,6 @@ pub struct CpuSample {
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct RunningChange {
     /// The method.
-    #[serde(rename = "lever")]
     pub method: Method,
     /// The position before the change.
     pub from: Amount,
@@ -354,7 +349,6 @@ pub struct MemoryView {
     /// `memory` of the active configuration: the upper end of the balloon.
     pub configured: Mib,
     /// The most memory that QEMU gives the guest, including plugged DIMMs, but without virtio-mem.
-    #[serde(rename = "ceiling")]
     pub total: Reading<Mib>,
     pub balloon: Balloon,
     /// The virtio-mem device, if the last answer of QEMU had one.

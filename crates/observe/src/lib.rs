@@ -4,7 +4,6 @@
 
 mod arrivals;
 mod assemble;
-mod blocking_worker;
 mod clock;
 mod container;
 mod files;
@@ -27,7 +26,6 @@ mod vm;
 mod workers;
 
 pub use assemble::{DaemonInputs, Readings};
-pub use blocking_worker::BlockingWorker;
 pub use container::read_container;
 pub use files::ReadSizes;
 pub use inspect::{

@@ -4,13 +4,12 @@ mod sources;
 mod visits;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
-use vm_autoscale_host::Job;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::visits::Visits;
 use vm_autoscale_model::{
@@ -23,7 +22,6 @@ use vm_autoscale_pve::{CommandLimits, Datacenter, GuestResources, Pvesh, VmConfi
 
 use super::arrivals::Arrivals;
 use super::assemble::{DaemonInputs, Readings};
-use super::blocking_worker::BlockingWorker;
 use super::clock::{OwnClock, TimePoint};
 use super::container::{ContainerReading, WatchedContainer};
 use super::files::{Files, GuestEntry, Listing, OptionalFiles, ReadSizes};
@@ -35,6 +33,7 @@ use super::reader::{Depth, Numbers, Reader, ReaderResult};
 use super::survey::LocalGuest;
 use super::vm::{NodeFacts, Subject, VmTracker};
 use super::workers::Workers;
+use vm_autoscale_host::Job;
 
 /// The state of the observer between readings.
 #[derive(Debug)]
@@ -43,7 +42,8 @@ pub struct Observer {
     node: NodeName,
     clock: OwnClock,
     dimm_limits: DimmLimits,
-    files: BlockingWorker<Files, Listing>,
+    files: Arc<Mutex<Files>>,
+    listing: Job<Listing>,
     read_sizes: ReadSizes,
     /// The last answer of /etc/pve: its time, whether it accepts writes, and the other nodes.
     answer: Option<(Instant, Reading<bool>, Reading<Vec<OtherNode>>)>,
@@ -89,7 +89,8 @@ impl Observer {
         Self {
             clock: OwnClock::start(),
             dimm_limits: DimmLimits::read(&layout),
-            files: BlockingWorker::new(Files::new(layout.clone())),
+            files: Arc::new(Mutex::new(Files::new(layout.clone()))),
+            listing: Job::default(),
             read_sizes,
             answer: None,
             listed: Arc::default(),
@@ -244,7 +245,7 @@ impl Observer {
                 + self.containers.hanging_count()
                 + self.other_guests.hanging_count(),
             monitors: self.monitors.silent(),
-            etc_pve: !self.files.is_idle() && self.valid_answer().is_none(),
+            etc_pve: !self.listing.is_idle() && self.valid_answer().is_none(),
         }
     }
 

@@ -270,7 +270,7 @@ impl<F: SharedFiles> Adviser<'_, F> {
         let (mut places, mut driver_obstacle) = (places.clone(), None);
         if maximum > self.next.memory || wanted.memory.method == MemoryMethod::VirtioMem {
             let bits = places.here.limits.address_bits;
-            places.virtio_mem = virtio_mem_support(self.inputs.files, &guest.node, bits, guest.at)
+            places.virtio_mem = virtio_mem_support(self.inputs.files, &guest.node, bits)
                 .map_err(|why| why.to_string())?;
         }
         let configured = ConfiguredOptions {

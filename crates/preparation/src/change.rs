@@ -12,7 +12,7 @@ use crate::file::{
 use crate::line::Line;
 use crate::record::{Edition, ForClones, History, Intent, Record, Written};
 use crate::state::{Origin, State};
-use crate::{Preparation, Ranges, is_of, legacy};
+use crate::{Preparation, Ranges, is_of};
 use vm_autoscale_model::{Amount, Cores, GuestKind, Mib, Resource, Setting, SizeOption, SizeValue};
 use vm_autoscale_pve::advice::{DeviceChange, deflation, resize as rules};
 use vm_autoscale_pve::config_file::ConfigLines;
@@ -158,8 +158,9 @@ impl Preparation<'_> {
             }
         }
         if !classified.history.editions.is_empty() {
-            let histories = record.histories.get_or_insert_default();
-            histories.insert(resource, classified.history.clone());
+            record
+                .histories
+                .insert(resource, classified.history.clone());
         }
     }
 
@@ -389,7 +390,7 @@ impl Preparation<'_> {
             change
                 .others
                 .keys()
-                .filter_map(|it| crate::option_named(it)),
+                .filter_map(|it| crate::file::option_named(it)),
         );
         for option in &touched {
             // A repaired size gives no range, so its loss declines no preparation.
@@ -401,8 +402,7 @@ impl Preparation<'_> {
         for target in &change.targets {
             let resource = target.edition.resource();
             let is_pending = |option: SizeOption| config.is_pending(option.name());
-            let histories = record.histories.get_or_insert_default();
-            let history: &mut History = histories.entry(resource).or_default();
+            let history: &mut History = record.histories.entry(resource).or_default();
             history.snapshots = history.snapshots_in(file);
             history.is_pending = options(resource).into_iter().any(is_pending);
             if history.is_pending || history.editions.is_empty() {
@@ -450,7 +450,6 @@ impl Preparation<'_> {
             noted: configured,
             unfinished: &[],
         };
-        legacy::write(&mut record, &after);
         let mut intent = if is_of(&self.stored, file) {
             self.stored.clone()
         } else {

@@ -181,9 +181,7 @@ impl Preparation<'_> {
             if self.features().any(|(feature, _)| feature == name) {
                 change.others.insert(name.clone(), option.before.clone());
                 undone.restored.push(name.clone());
-            } else if option_named(name).is_none()
-                && self.file.lines.at_next_start(name) != option.before.as_deref()
-            {
+            } else if self.file.lines.at_next_start(name) != option.before.as_deref() {
                 undone.kept.push(name.clone());
             }
         }

@@ -16,8 +16,8 @@ mod awaited;
 mod change;
 mod commands;
 mod file;
-mod legacy;
 mod line;
+mod migration;
 mod next_start;
 mod record;
 mod resize;
@@ -27,7 +27,6 @@ mod withheld;
 
 use std::collections::BTreeMap;
 
-use file::option_named;
 use line::Line;
 use record::{History, PreparedOption};
 use state::{Classified, Evidence, Source, State};
@@ -37,6 +36,7 @@ pub use change::{Applied, Change, Notes};
 pub use commands::SizeEdit;
 pub use file::GuestFile;
 pub use line::place_of_line;
+pub use migration::migrate;
 pub use next_start::{Circumstances, Conflict, NextStart, Repair};
 pub use record::{ForClones, PreparedRange, Record};
 pub use resize::{Resize, ResizeLimits, ResizeOutcome, ResizePlan};
@@ -65,7 +65,7 @@ impl<'a> Preparation<'a> {
         let line = Line::read(&file);
         let (record, source) = own_record(&file, &stored, &line);
         let [cpu, memory] = Resource::ALL.map(|resource| {
-            let history = record.histories.as_ref().and_then(|all| all.get(&resource));
+            let history = record.histories.get(&resource);
             let evidence = Evidence {
                 file: &file,
                 record: &record,
@@ -96,7 +96,7 @@ impl<'a> Preparation<'a> {
 
     /// The history of `resource` before the file was compared with it.
     fn stored_history(&self, resource: Resource) -> Option<&History> {
-        self.record.histories.as_ref()?.get(&resource)
+        self.record.histories.get(&resource)
     }
 
     fn state(&self, resource: Resource) -> &State {
@@ -112,9 +112,7 @@ impl<'a> Preparation<'a> {
     fn features(&self) -> impl Iterator<Item = (&String, &PreparedOption)> {
         self.record.options.iter().filter(|(name, option)| {
             let value = self.file.lines.at_next_start(name);
-            option_named(name).is_none()
-                && value.is_some_and(|value| option.values.contains(value))
-                && !self.is_undone()
+            value.is_some_and(|value| option.values.contains(value)) && !self.is_undone()
         })
     }
 
@@ -214,9 +212,7 @@ impl<'a> Preparation<'a> {
                         && file::are_same(&edition.written, &file.next(*resource))
                 })
         };
-        created.is_some()
-            && created == other.created
-            && other.histories.iter().flatten().any(is_like)
+        created.is_some() && created == other.created && other.histories.iter().any(is_like)
     }
 }
 
@@ -245,14 +241,7 @@ fn own_record(file: &GuestFile<'_>, stored: &Record, line: &Line) -> (Record, So
     {
         (record, source) = (intent.record, Source::Intent);
     }
-    if record.histories.is_none() {
-        let histories = legacy::read(&mut record, file);
-        if !histories.is_empty() {
-            source = Source::Legacy;
-        }
-        record.histories = Some(histories);
-    }
-    let histories = record.histories.get_or_insert_default();
+    let histories = &mut record.histories;
     if histories.is_empty() && record.options.is_empty() && line.text().is_some() {
         for (resource, editions) in &line.editions {
             histories

@@ -478,7 +478,7 @@ impl Preparation<'_> {
         }
     }
 
-    /// Whether `prepare` has given memory hotplug to a VM whose configured `balloon` is below its memory, as 0.2.0 did. Only
+    /// Whether `prepare` has given memory hotplug to a VM whose configured `balloon` is below its memory. Only
     /// the running guest shows whether it survives that.
     pub fn has_dimms_below_balloon(&self) -> bool {
         let mut features = self.features();

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::awaited::Awaited;
 use crate::file::{GuestFile, Values, agree, are_same, number, options, parse, resource_of, top};
-use crate::legacy;
 use crate::withheld::Withheld;
 use vm_autoscale_model::{
     AdminLimits, Amount, Format, LastBoot, Method, Moment, Resource, SizeOption, SizeValue, Stored,
@@ -29,10 +28,9 @@ pub struct Record {
     /// The creation time of the VM, which its clones have too.
     #[serde(default)]
     pub(crate) created: Option<u64>,
-    /// `None` if a release before 0.7.0 wrote the record last.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) histories: Option<BTreeMap<Resource, History>>,
-    /// `hotplug` and `numa`, if `prepare` has set them. The other entries are for [earlier releases](legacy).
+    #[serde(default)]
+    pub(crate) histories: BTreeMap<Resource, History>,
+    /// `hotplug` and `numa`, if `prepare` has set them.
     pub(crate) options: BTreeMap<String, PreparedOption>,
     /// Whether `prepare` added `deflate-on-oom` to `args`.
     pub(crate) deflate_on_oom: bool,
@@ -57,8 +55,6 @@ pub struct Record {
     /// A change that has begun.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) intent: Option<Box<Intent>>,
-    #[serde(flatten)]
-    pub(crate) legacy: legacy::Keys,
 }
 
 /// What a template that is prepared for percentages passes on to its clones.
@@ -208,10 +204,7 @@ impl Record {
     /// Those of them that belong to an edition, and not to a repair.
     pub(crate) fn pending_of_editions<'a>(&'a self, lines: &ConfigLines) -> Vec<&'a str> {
         let is_of_edition = |name: &str| {
-            let Some(histories) = &self.histories else {
-                return self.is_undone || self.legacy.has_commands();
-            };
-            let newest = histories.values().filter_map(|it| it.editions.last());
+            let newest = self.histories.values().filter_map(|it| it.editions.last());
             let mut values = newest.flat_map(|edition| &edition.written);
             values.any(|(option, value)| {
                 option.name() == name && value.as_deref() == lines.at_next_start(name)
@@ -229,8 +222,7 @@ impl Record {
         let marked = Vec::from_iter(pending.filter(|it| names.contains(it)).map(str::to_owned));
         // The configured `vcpus` and `memory` of a grown VM wait for no new edition. A mark would outlast them, and hide the admin's next edit.
         let is_for_boot = |option: &SizeOption| {
-            let history =
-                (self.histories.as_ref()).and_then(|all| all.get(&option.method().resource()));
+            let history = self.histories.get(&option.method().resource());
             history.is_some_and(|history| !history.is_pending)
         };
         let for_boot = [SizeOption::Vcpus, SizeOption::Memory]
@@ -245,11 +237,11 @@ impl Record {
 
     /// Whether the record can have a change of `rightsize`.
     pub fn may_have_rightsize(&self) -> bool {
-        let histories = self.histories.iter().flat_map(BTreeMap::values);
-        let mut editions = histories.flat_map(|history| &history.editions);
-        self.intent.is_some()
-            || self.legacy.has_commands()
-            || editions.any(|edition| edition.rightsize.is_some())
+        let mut editions = self
+            .histories
+            .values()
+            .flat_map(|history| &history.editions);
+        self.intent.is_some() || editions.any(|edition| edition.rightsize.is_some())
     }
 }
 

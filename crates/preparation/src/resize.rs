@@ -90,7 +90,8 @@ impl Preparation<'_> {
     /// identity. That can be a reused VMID, or just a container with a new network card.
     fn lost_undo(&self, resource: Resource) -> Option<String> {
         let (stored, config) = (&self.stored, self.file.config);
-        let step = stored.legacy.last_rightsize(resource)?;
+        let newest = stored.histories.get(&resource)?.editions.last()?;
+        let step = newest.rightsize.as_ref()?;
         let is_lost = !step.is_undo
             && Some(step.to) == self.state(resource).edition().size
             && !is_of(stored, &self.file)

@@ -98,8 +98,6 @@ pub(crate) enum Source {
     Record,
     /// The record of a change that was killed after it had written the file.
     Intent,
-    /// A record of an earlier release, which has already seen the file.
-    Legacy,
     /// The line in the notes of a copy.
     Notes,
 }
@@ -139,15 +137,10 @@ impl<'a> Evidence<'a> {
         if let Some(base) = &mut base {
             self.adopt_unconfirmed_holder(base, &now);
         }
-        let mut state = match &base {
+        let state = match &base {
             Some(base) => self.compare(base, origin, &now),
             None => State::Plain(Edition::new(file, now.clone(), now.clone())),
         };
-        // An upgrade resizes nothing.
-        if let (State::Edited(edit), Source::Legacy) = (&state, self.source) {
-            base = Some(edit.as_is.clone());
-            state = State::of(edit.as_is.clone(), &now);
-        }
 
         let mut history = self.history.clone();
         if !history.editions.is_empty() {

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use serde::ser::{Serialize, SerializeStruct, Serializer};
+use serde::Serialize;
 
 use super::{Pvesh, pmxcfs};
 use vm_autoscale_host::file::read_bytes;
@@ -16,26 +16,14 @@ use vm_autoscale_model::{Subject, sanitize};
 /// by default.
 const OLDEST: u32 = 8;
 
-#[derive(Debug, Clone, PartialEq, Eq, schemars::JsonSchema)]
-#[schemars(transform = vm_autoscale_model::schema::former_key("message", "told"))]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, schemars::JsonSchema)]
 pub struct Check {
     pub ok: bool,
     /// What the message reveals.
-    #[schemars(skip)]
+    #[serde(skip)]
     pub about: Subject,
     /// The finding, with the remedy if there is a problem.
     pub message: String,
-}
-
-impl Serialize for Check {
-    /// The message is also in the key `told`, its name in the first release.
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut fields = serializer.serialize_struct("Check", 3)?;
-        fields.serialize_field("ok", &self.ok)?;
-        fields.serialize_field("message", &self.message)?;
-        fields.serialize_field("told", &self.message)?;
-        fields.end()
-    }
 }
 
 impl Check {

@@ -71,8 +71,6 @@ pub struct NoAnswer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Progress {
     NotRun,
-    /// It did not run, because the version on that node does not know the command or one of its options.
-    UnknownCommand,
     /// It can have run, or still runs.
     MayHaveRun,
 }
@@ -182,19 +180,13 @@ pub async fn run_on(
     request: &Request,
     within: Duration,
 ) -> Result<RemoteOutput, NoAnswer> {
-    let (ssh, login) = (layout.ssh(), login(layout, node, member)?);
-    let relayed = [login.as_slice(), &[RELAYED.to_owned()]].concat();
-    let mut done = relay(&ssh, &relayed, request, within).await;
+    let args = ssh_arguments(layout, node, member)?;
+    let done = relay(&layout.ssh(), &args, request, within).await;
     let has_begun = done.stdout.contains(BEGIN) || done.stderr.contains(BEGIN);
     if !has_begun && matches!(done.ended, Termination::Exited(0 | 1 | 3)) {
         return Err(NoAnswer::not_run(
             "root's shell ended before it ran vm-autoscale; check its startup files, such as .bashrc",
         ));
-    }
-    // Versions up to 0.2.0 take no request, and have done nothing. They get the words themselves if no shell changes these.
-    let is_old = done.ended == Termination::Exited(USAGE) && !done.stdout.contains(BEGIN);
-    if is_old && request.words.iter().all(|word| is_plain(word)) {
-        done = command::run(&ssh, &[login, request.words.clone()].concat(), within).await;
     }
     answer(done, within)
 }
@@ -219,14 +211,11 @@ async fn relay(
     command::feed(program, args, &input, within).await
 }
 
-/// Whether `word` means itself in every shell.
-fn is_plain(word: &str) -> bool {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.:,/%=".contains(c);
-    !word.is_empty() && !word.starts_with(['=', '%']) && word.chars().all(is_plain)
-}
-
-/// The arguments of ssh, up to the name of the program.
-fn login(layout: &Layout, node: &NodeName, member: &Member) -> Result<Vec<String>, NoAnswer> {
+fn ssh_arguments(
+    layout: &Layout,
+    node: &NodeName,
+    member: &Member,
+) -> Result<Vec<String>, NoAnswer> {
     if member.online == 0 {
         return Err(NoAnswer::not_run("the node is offline"));
     }
@@ -251,7 +240,11 @@ fn login(layout: &Layout, node: &NodeName, member: &Member) -> Result<Vec<String
             .into_iter()
             .flat_map(|option| ["-o".to_owned(), option]),
     );
-    args.extend([format!("root@{address}"), PROGRAM.to_owned()]);
+    args.extend([
+        format!("root@{address}"),
+        PROGRAM.to_owned(),
+        RELAYED.to_owned(),
+    ]);
     Ok(args)
 }
 
@@ -267,10 +260,9 @@ fn answer(done: CommandOutput, within: Duration) -> Result<RemoteOutput, NoAnswe
                 stderr: stderr.to_owned(),
             });
         }
-        Termination::Exited(USAGE) => NoAnswer {
-            progress: Progress::UnknownCommand,
-            ..NoAnswer::not_run("its vm-autoscale does not know this command; upgrade it")
-        },
+        Termination::Exited(USAGE) => {
+            NoAnswer::not_run("its vm-autoscale does not know this command; upgrade it")
+        }
         Termination::Exited(127) => NoAnswer::not_run(
             "vm-autoscale is not installed there, or root's shell profile keeps it from running",
         ),
@@ -327,16 +319,6 @@ mod tests {
     }
 
     #[test]
-    fn only_plain_words_reach_the_shell_of_a_node_with_an_old_version() {
-        for word in ["report", "--memory=..150%", "2026-12-30T03:00:00Z"] {
-            assert!(is_plain(word), "{word}");
-        }
-        for word in ["", "a b", "web*", "a;b", "$HOME", "=ls", "%self", "it's"] {
-            assert!(!is_plain(word), "{word}");
-        }
-    }
-
-    #[test]
     fn a_command_can_have_run_unless_the_error_rules_that_out() {
         let ended = |ended, stdout: &str, stderr: &str| {
             let done = CommandOutput {
@@ -353,7 +335,7 @@ mod tests {
         for (end, stdout, stderr, progress) in [
             (Termination::Exited(255), "", refused, Progress::NotRun),
             (Termination::Exited(127), "", "", Progress::NotRun),
-            (Termination::Exited(2), BEGIN, "", Progress::UnknownCommand),
+            (Termination::Exited(2), BEGIN, "", Progress::NotRun),
             (Termination::Exited(255), "", reset, Progress::MayHaveRun),
             (
                 Termination::Exited(255),

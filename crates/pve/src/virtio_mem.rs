@@ -40,8 +40,6 @@ pub struct Device {
 pub struct Support {
     /// The address bits of the narrowest node.
     pub address_bits: u32,
-    /// Whether each agent counts plugged memory.
-    pub is_counted: bool,
     /// Whether the caller may change `args`, which Proxmox VE allows only to root.
     pub may_change_args: bool,
 }
@@ -50,7 +48,6 @@ impl Default for Support {
     fn default() -> Self {
         Self {
             address_bits: USUAL_ADDRESS_BITS,
-            is_counted: true,
             may_change_args: true,
         }
     }

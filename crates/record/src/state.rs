@@ -134,7 +134,6 @@ pub struct HostState {
     pub memory_available: Reading<Mib>,
     /// The memory that VMs may use but do not occupy yet.
     #[serde(default)]
-    #[serde(rename = "memory_promised")]
     pub memory_committed: Mib,
     /// The memory for guests that start; absent while the node's memory is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -173,7 +172,6 @@ pub struct VmState {
     pub last_boot: LastBoot,
     /// The configured size of the memory, while the guest has less.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(rename = "owners_memory")]
     pub configured_memory: Option<Mib>,
     /// The target of the balloon or the memory limit, who has set it, and why.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -213,7 +211,6 @@ pub struct ResourceState {
     /// The present allocation, as read back.
     pub allocation: Reading<Amount>,
     /// The method for this resource.
-    #[serde(rename = "lever")]
     pub method: Option<Method>,
     pub min: Option<Amount>,
     /// The maximum before a power cycle.

@@ -1,21 +1,19 @@
 //! A report as comma-separated values, for spreadsheets.
 
-use vm_autoscale_history::csv_cell;
+use vm_autoscale_history::csv_table;
 use vm_autoscale_model::report::{GuestNeed, NeedReport};
 
 const HEADING: &str = "node,vmid,kind,name,managed,verdict,\
     cpu_verdict,cpu_has,cpu_peak,cpu_size,cpu_evidence,cpu_days,cpu_provisional,\
     memory_verdict,memory_has_mib,memory_peak_mib,memory_size_mib,memory_evidence,memory_days,memory_provisional,\
-    freed_mib,freed_live_mib\r\n";
+    freed_mib,freed_live_mib";
 
 /// One line for each guest (RFC 4180). An unknown value is empty.
 pub fn csv(report: &NeedReport) -> String {
-    std::iter::once(HEADING.to_owned())
-        .chain(report.guests.iter().map(line))
-        .collect()
+    csv_table(HEADING, report.guests.iter().map(cells))
 }
 
-fn line(guest: &GuestNeed) -> String {
+fn cells(guest: &GuestNeed) -> Vec<String> {
     let mut cells = vec![
         guest.node.to_string(),
         guest.vmid.to_string(),
@@ -34,7 +32,7 @@ fn line(guest: &GuestNeed) -> String {
         ]);
     }
     cells.extend([guest.freed_mib, guest.freed_live_mib].map(|mib| mib.0.to_string()));
-    Vec::from_iter(cells.iter().map(|cell| csv_cell(cell))).join(",") + "\r\n"
+    cells
 }
 
 fn or_empty(value: Option<impl ToString>) -> String {

@@ -70,7 +70,7 @@ fn condition(seen: &Overview, vm: VmId, node: &NodeName) -> Option<String> {
         return Some(open.to_string());
     }
     // The agent has taken the request, and has not reported since.
-    let managed = node_in(seen, node)?.agent.as_ref()?.managed.as_ref()?;
+    let managed = &node_in(seen, node)?.agent.as_ref()?.managed;
     managed
         .contains(&vm)
         .then(|| "its agent still manages it".to_owned())

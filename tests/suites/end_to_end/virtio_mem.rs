@@ -353,25 +353,10 @@ fn a_ceiling_stays_with_auto_and_each_method_converts_with_one_power_cycle() {
 }
 
 #[test]
-fn the_default_waits_for_older_agents() {
+fn a_preparation_names_the_price_of_the_device() {
     let node = Node::with([stock()]);
     node.write_config(&FILE.replace("prepare: true, ", ""));
     let _daemon = node.daemon();
-    let report = |more: &str| {
-        let text = format!(
-            r#"{{"version":1,"agent":"0.6.0","running":true,"started":"2026-12-01T00:00:00Z","written":"2026-12-01T00:00:00Z","config":"","problem":null{more}}}"#
-        );
-        std::fs::create_dir_all(node.path("etc/pve/nodes/pve2")).unwrap();
-        node.write("etc/pve/vm-autoscale/nodes/pve2.json", &text);
-    };
-    report("");
-    let preview = node.agent(["prepare", "101"]).stdout;
-    assert!(
-        preview.contains("an agent before 0.7.0") && !preview.contains("memory 12288"),
-        "{preview}"
-    );
-
-    report(r#","address_bits":39"#);
     let done = node
         .agent(["prepare", "101", "--yes", "--terraform"])
         .stdout;

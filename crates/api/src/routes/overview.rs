@@ -72,7 +72,6 @@ struct NodeSummary {
     /// The hours of the last week that have samples.
     week: Vec<MemoryHour>,
     /// The number of applied scale-ups in the last week.
-    #[serde(rename = "growths")]
     scale_ups: Option<usize>,
     /// The last applied change of each guest in the last week.
     last_changes: Vec<AppliedChange>,

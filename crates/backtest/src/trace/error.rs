@@ -45,7 +45,7 @@ pub enum TraceError {
     )]
     TooLong(Place),
     #[error(
-        "not text; unpack an archive, save a spreadsheet as CSV, or convert a file of sysstat with `sadf -d`"
+        "not text in UTF-8; unpack an archive, save a spreadsheet as CSV in UTF-8, or convert a file of sysstat with `sadf -d`"
     )]
     NotText,
     #[error("the file is empty")]

@@ -150,10 +150,15 @@ fn the_encodings_of_windows_give_the_same_trace() {
             .flat_map(u16::to_le_bytes)
             .collect::<Vec<u8>>(),
         marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-        text.chars().map(|c| c as u8).collect(),
+        marked.into_bytes(),
     ] {
         assert_eq!(Trace::read("web", bytes, &utc()), Ok(read(OWN, &utc())));
     }
+    let latin_1 = Vec::from_iter(text.chars().map(|c| c as u8));
+    assert_eq!(
+        Trace::read("web", latin_1, &utc()),
+        Err(TraceError::NotText)
+    );
 }
 
 #[test]

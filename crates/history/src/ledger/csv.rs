@@ -1,5 +1,7 @@
 //! The ledger as comma-separated values, for spreadsheets.
 
+use csv::{Terminator, WriterBuilder};
+
 use super::{Customer, CustomerKey, Ledger, Line, Total};
 
 /// The columns of a [`Total`].
@@ -27,17 +29,10 @@ impl Ledger {
                 .collect(),
         };
         let omissions = self.omissions().join(" ");
-        let rows = rows.iter().map(|cells| {
-            let cells: Vec<String> = cells
-                .iter()
-                .chain([&omissions])
-                .map(|cell| quoted(cell))
-                .collect();
-            cells.join(",") + "\r\n"
-        });
-        std::iter::once(heading + ",incomplete\r\n")
-            .chain(rows)
-            .collect()
+        let rows = rows
+            .into_iter()
+            .map(|cells| [cells, vec![omissions.clone()]].concat());
+        csv_table(&(heading + ",incomplete"), rows)
     }
 
     fn line_cells(&self, line: &Line) -> Vec<String> {
@@ -104,15 +99,24 @@ fn hours(amount: i64, hour: i64) -> String {
     format!("{}.{:03}", thousandths / 1000, thousandths % 1000)
 }
 
-/// A cell, quoted if necessary. A spreadsheet must not run the name of a VM as a formula.
-pub fn quoted(cell: &str) -> String {
-    let cell = if cell.starts_with(['=', '+', '-', '@', '\t', '\r']) {
+/// The `heading` and the `rows` as comma-separated values (RFC 4180).
+pub fn csv_table(heading: &str, rows: impl IntoIterator<Item = Vec<String>>) -> String {
+    let mut writer = WriterBuilder::new()
+        .terminator(Terminator::CRLF)
+        .flexible(true)
+        .from_writer(Vec::new());
+    for row in rows {
+        // A write to memory cannot fail.
+        let _ = writer.write_record(row.into_iter().map(without_formula));
+    }
+    let rows = writer.into_inner().unwrap_or_default();
+    format!("{heading}\r\n{}", String::from_utf8_lossy(&rows))
+}
+
+/// A spreadsheet must not run the name of a VM as a formula.
+fn without_formula(cell: String) -> String {
+    if cell.starts_with(['=', '+', '-', '@', '\t', '\r']) {
         format!("'{cell}")
-    } else {
-        cell.to_owned()
-    };
-    if cell.contains(['"', ',', '\n', '\r']) {
-        format!("\"{}\"", cell.replace('"', "\"\""))
     } else {
         cell
     }
@@ -132,9 +136,9 @@ mod tests {
 
     #[test]
     fn the_name_of_a_vm_is_neither_a_formula_nor_two_cells() {
-        assert_eq!(quoted("web"), "web");
-        assert_eq!(quoted("=HYPERLINK(\"x\")"), "\"'=HYPERLINK(\"\"x\"\")\"");
-        assert_eq!(quoted("a,b"), "\"a,b\"");
+        let row = ["web", "=HYPERLINK(\"x\")", "a,b"].map(str::to_owned);
+        let table = csv_table("a,b,c", [row.into()]);
+        assert_eq!(table, "a,b,c\r\nweb,\"'=HYPERLINK(\"\"x\"\")\",\"a,b\"\r\n");
     }
 
     #[test]

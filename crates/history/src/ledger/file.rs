@@ -18,11 +18,7 @@ const WRITE_DELAY: Duration = Duration::from_secs(60);
 impl Reader {
     /// The second of the first record; `None` before the agent has written one.
     pub(super) fn begins(&self) -> rusqlite::Result<Option<Moment>> {
-        let query = if self.db.table_exists(None, "origin")? {
-            "SELECT min(t) FROM (SELECT t FROM origin UNION ALL SELECT min(t) FROM ledger)"
-        } else {
-            "SELECT min(t) FROM ledger"
-        };
+        let query = "SELECT min(t) FROM (SELECT t FROM origin UNION ALL SELECT min(t) FROM ledger)";
         let first: Option<i64> = self.db.query_row(query, [], |row| row.get(0))?;
         Ok(first.map(|ms| Moment::from_millis(ms / 1000 * 1000)))
     }

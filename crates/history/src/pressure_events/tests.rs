@@ -1,6 +1,7 @@
 use std::path::Path;
 
 use super::*;
+use vm_autoscale_model::Mib;
 use vm_autoscale_model::{GuestKind, VmName};
 
 const MEMORY: Resource = Resource::Memory;
@@ -184,8 +185,8 @@ fn every_kind_of_pressure_event_lasts() {
 #[test]
 fn pressure_of_an_earlier_release_counts_only_on_a_day_with_little_available_memory() {
     for (name, need, counts) in [
-        (UNCHECKED_PRESSURE, 2000.0, false),
-        (UNCHECKED_PRESSURE, 7800.0, true),
+        ("pressure", 2000.0, false),
+        ("pressure", 7800.0, true),
         (stored_name(PressureKind::Pressure), 2000.0, true),
     ] {
         let mut harness = Harness::new();
@@ -199,6 +200,7 @@ fn pressure_of_an_earlier_release_counts_only_on_a_day_with_little_available_mem
             .db
             .execute("UPDATE sign SET kind = ?1", [name])
             .unwrap();
+        store.db.pragma_update(None, "user_version", 1).unwrap();
         assert_eq!(
             harness.stored("a", 600).len(),
             usize::from(counts),

@@ -331,9 +331,12 @@ fn the_limits_of_each_time_are_known_and_an_older_file_gets_them_from_now_on() {
         series.unwrap().cpu.max
     };
     add(&mut store, 0, [None, Some(4000), None, None]);
-    store.db.execute_batch("DROP TABLE limits").unwrap();
+    store
+        .db
+        .execute_batch("DROP TABLE limits; PRAGMA user_version = 1")
+        .unwrap();
     drop(store);
-    assert_eq!(maximums(60), [None; 6], "the agent has not opened it yet");
+    assert_eq!(maximums(60), [None; 6], "a reader converts the file");
     let mut store = Store::open(&path, 60).unwrap();
     add(&mut store, 60, [None, Some(4000), None, None]);
     // The VM does not run.

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use rusqlite::Connection;
 
-use super::{BUSY, LEVELS, Store, StoreError, VERSION, limits};
+use super::{BUSY, LEVELS, Store, StoreError, VERSION, migrate};
 use crate::rollup::roll_span;
 use crate::segments;
 use vm_autoscale_host::clock;
@@ -37,8 +37,6 @@ impl Store {
             (table, definition)
         }));
         let mut store = Self::open_file(path, &tables)?;
-        store.db.execute_batch(limits::TABLE)?;
-        store.db.execute_batch(crate::pressure_events::TABLE)?;
         let last = "SELECT max(t) FROM minute WHERE t <= ?1";
         store.last = store.db.query_row(last, [now], |row| row.get(0))?;
 
@@ -57,9 +55,7 @@ impl Store {
     /// Opens the ledger at `path`, or creates the database.
     pub(crate) fn open_ledger(path: &Path) -> Result<Self, StoreError> {
         let ledger = ("ledger", segments::TABLE.to_owned());
-        let store = Self::open_file(path, &[("guest", GUEST.to_owned()), ledger])?;
-        store.db.execute_batch(segments::ADDED_TABLES)?;
-        Ok(store)
+        Self::open_file(path, &[("guest", GUEST.to_owned()), ledger])
     }
 
     fn open_file(path: &Path, tables: &[Table]) -> Result<Self, StoreError> {
@@ -90,7 +86,7 @@ impl Store {
         // Only a new database gets its tables. In any other, a missing table is damage.
         let mut missing = Vec::new();
         for (name, _) in tables {
-            if !has_table(&db, name)? {
+            if !db.table_exists(None, *name)? {
                 missing.push(*name);
             }
         }
@@ -101,17 +97,11 @@ impl Store {
                     "the database has no table {name}"
                 )));
             }
-            None => {
-                check(&db)?;
-                // A copy that was made by `sqlite3 FILE .dump` has no version.
-                if version == 0 {
-                    db.pragma_update(None, "user_version", VERSION)?;
-                }
-            }
+            None => check(&db)?,
         }
-        // Earlier releases ignore this column, so it needs no new version.
-        if !db.column_exists(None, "guest", "uid")? {
-            db.execute_batch("ALTER TABLE guest ADD COLUMN uid TEXT")?;
+        // A new database and a copy that was made by `sqlite3 FILE .dump` have no version.
+        if version < VERSION {
+            migrate(&mut db)?;
         }
         Ok(Self {
             db,
@@ -127,17 +117,11 @@ impl Store {
     }
 }
 
-pub(crate) fn has_table(db: &Connection, name: &str) -> rusqlite::Result<bool> {
-    let query = "SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE type = 'table' AND name = ?1)";
-    db.query_row(query, [name], |row| row.get(0))
-}
-
 fn create(db: &mut Connection, tables: &[Table]) -> rusqlite::Result<()> {
     let tx = db.transaction()?;
     for (_, definition) in tables {
         tx.execute_batch(definition)?;
     }
-    tx.pragma_update(None, "user_version", VERSION)?;
     tx.commit()
 }
 

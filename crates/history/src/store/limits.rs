@@ -3,11 +3,8 @@
 use rusqlite::{Connection, OptionalExtension, Row, Transaction, params};
 
 use super::DAY;
-use super::file::has_table;
 use crate::usage::{Limits, with_known};
 
-/// An older file gets this table when the agent opens it. A version of the agent that does not know the table ignores
-/// it, so the version of the file stays the same.
 pub(super) const TABLE: &str = "CREATE TABLE IF NOT EXISTS limits (guest INTEGER, t INTEGER,
   cpu_min INTEGER, cpu_max INTEGER, mem_min INTEGER, mem_max INTEGER, PRIMARY KEY (guest, t)) WITHOUT ROWID";
 /// After this time, the last limits of each day are sufficient.
@@ -48,10 +45,6 @@ pub(crate) fn changes_before(
     guest: i64,
     to: i64,
 ) -> rusqlite::Result<Vec<LimitsSince>> {
-    // The agent has not opened an older file yet.
-    if !has_table(db, "limits")? {
-        return Ok(Vec::new());
-    }
     let all = "SELECT t, cpu_min, cpu_max, mem_min, mem_max FROM limits WHERE guest = ?1 AND t < ?2 ORDER BY t";
     let mut select = db.prepare(all)?;
     let rows = select.query_map([guest, to], read_row)?;

@@ -6,7 +6,7 @@ impl SmallCache {
     /// What the guest `vm` reads, why it does not grow, and what the admin can do.
     pub fn sentence(&self, vm: VmId) -> String {
         let why = match self.obstacle {
-            CacheObstacle::Off | CacheObstacle::Stream | CacheObstacle::DidNotHelp { .. } => {
+            CacheObstacle::Off => {
                 "if it needs a larger cache, as a database can, set memory.grow_for_cache: true"
                     .to_owned()
             }

@@ -20,15 +20,12 @@ pub enum NoAdvice {
     /// The data covers less than a week.
     TooEarly,
     /// The peak would allow a smaller size, but the guest was starved.
-    #[serde(rename = "was_short")]
     WasUnderPressure,
     /// A smaller size would be enough, but idle cores and the unused memory limit of a container cost the node nothing.
     GainsNothing,
     /// `rightsize` has set a sufficient size, which is pending.
-    #[serde(rename = "staged")]
     Pending,
     /// The guest needs more, and the node lacks the capacity for a larger size.
-    #[serde(rename = "no_room")]
     NoCapacity,
     /// The guest is starved below its configured size, which would be enough. Auto-ballooning or the agent holds it there.
     HeldBelow,
@@ -53,7 +50,6 @@ pub struct Resized {
     /// The new size.
     pub to: f64,
     /// Whether the new size waits for a power cycle.
-    #[serde(rename = "staged")]
     pub pending: bool,
 }
 

@@ -246,7 +246,9 @@ impl Observer {
         // The wait is short if an earlier answer can take the place of this one until the tick has ended.
         let last = self.answer_valid_for(REST_OF_TICK);
         let limit = last.as_ref().map_or(FIRST_LIMIT, |_| FILES_LIMIT);
-        let Some(listing) = self.files.read(limit, read).await else {
+        let files = Arc::clone(&self.files);
+        let read = move || read(&mut vm_autoscale_model::lock(&files));
+        let Some(listing) = self.listing.run_within(limit, read).await else {
             if let Some(last) = last {
                 return last;
             }
@@ -375,8 +377,8 @@ mod tests {
 
         // An answer that expires during the tick would make /etc/pve count as silent after only the short wait.
         observer
-            .files
-            .finish(Duration::from_secs(60))
+            .listing
+            .wait(Duration::from_secs(60))
             .await
             .unwrap();
         observer.answer.as_mut().unwrap().0 = Instant::now() - (ANSWER_VALID - REST_OF_TICK);

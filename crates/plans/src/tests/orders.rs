@@ -369,22 +369,45 @@ fn the_undo_brings_back_the_last_size_that_the_guest_had() {
     );
 }
 
-/// The record of `node` as a release before 0.7.0 would write it back.
-fn earlier_record(node: &Node) -> serde_json::Value {
-    let mut record: serde_json::Value = serde_json::from_str(&node.record().unwrap()).unwrap();
-    record.as_object_mut().unwrap().remove("histories");
-    record
+/// The record that a release before 0.7.0 has after these events.
+fn first_record(past: &[Event]) -> serde_json::Value {
+    let all: serde_json::Value = serde_json::from_str(include_str!("first_records.json")).unwrap();
+    all[format!("{past:?}")].clone()
+}
+
+impl Node {
+    fn put_record(&self, record: &str) {
+        let list = format!(
+            r#"{{"version":1,"ids":{{"{}":{{"node":"{}","type":"qemu","version":1}}}}}}"#,
+            vm(),
+            node()
+        );
+        self.files.put(".vmlist", Some(&list));
+        self.files.put(RECORD, Some(record));
+    }
+
+    /// Lets the agent store the record in the present format.
+    fn migrate(&self) {
+        vm_autoscale_cluster::migrate_guests(&self.files, &node()).unwrap();
+        assert!(self.record().unwrap().ends_with(r#""format":2}"#));
+    }
 }
 
 #[test]
-fn a_record_that_an_earlier_release_has_rewritten_means_the_same() {
+fn a_record_of_format_1_means_the_same_before_and_after_its_migration() {
     for past in orders(&[Prepare, PowerCycle, Rightsize(LARGER), UndoPrepare])
         .into_iter()
         .filter(|it| it.len() > 2)
     {
         let (node, same) = (Node::after(ORIGINAL, &past), Node::after(ORIGINAL, &past));
-        node.files
-            .put(RECORD, Some(&earlier_record(&node).to_string()));
+        node.put_record(&first_record(&past).to_string());
+        assert_eq!(node.findings(), same.findings(), "{past:?}");
+        assert_eq!(
+            node.rightsized().is_some(),
+            same.rightsized().is_some(),
+            "{past:?}"
+        );
+        node.migrate();
         for event in [UndoPrepare, UndoRightsize] {
             let [has, wanted] =
                 [&node, &same].map(|it| (it.values(), it.size(Resource::Memory), it.findings()));
@@ -396,7 +419,7 @@ fn a_record_that_an_earlier_release_has_rewritten_means_the_same() {
 }
 
 #[test]
-fn a_record_of_0_2_0_is_extended_and_stays_readable_for_that_release() {
+fn a_record_of_0_2_0_is_extended_and_undone() {
     let node = Node::after(
         "balloon: 4096\ncores: 2\nmemory: 6144\nostype: l26\nshares: 0\n",
         &[],
@@ -404,14 +427,8 @@ fn a_record_of_0_2_0_is_extended_and_stays_readable_for_that_release() {
     let record = r#"{"uuid":null,"uid":null,"deflate_on_oom":false,"format":1,"options":{
         "balloon":{"before":null,"staged":["4096"]},"memory":{"before":"4096","staged":["6144"]},
         "shares":{"before":null,"staged":["0"]}}}"#;
-    node.files.put(RECORD, Some(record));
+    node.put_record(record);
     node.apply(Rightsize(SMALLER), &[]);
-    let stored = earlier_record(&node);
-    let memory = serde_json::json!({"before": "2048", "staged": ["3072", "6144"]});
-    assert_eq!(
-        (&stored["format"], &stored["options"]["memory"]),
-        (&1.into(), &memory)
-    );
     node.apply(UndoPrepare, &[]);
     assert_eq!(node.values(), [0, 2, 0, 2048]);
 }
@@ -422,17 +439,18 @@ fn a_change_that_0_3_0_left_planned_applies_once_the_guest_has_its_values() {
         Node::after(ORIGINAL, &[Rightsize(SMALLER)]),
         Node::after(ORIGINAL, &[]),
     );
-    let after = earlier_record(&done);
+    let after = first_record(&[Rightsize(SMALLER)]);
     // That release nested a whole record, and marked the command with an empty `resized`.
     let values = &after["resized"]["memory"]["after"]["actual"];
     let killed = serde_json::json!({
         "uuid": null, "uid": null, "options": {}, "deflate_on_oom": false, "format": 1,
         "written": after["written"], "resized": {}, "planned": [values, after],
     });
-    node.files.put(RECORD, Some(&killed.to_string()));
+    node.put_record(&killed.to_string());
     assert_eq!(node.rightsized(), None);
     node.qm("memory=2048");
-    assert_eq!(node.rightsized(), done.rightsized());
+    let memory = |node: &Node| node.rightsized().unwrap().memory;
+    assert_eq!(memory(&node), memory(&done));
     node.apply(UndoRightsize, &[]);
     assert_eq!(node.values(), [0, 2, 0, 4096]);
 }
@@ -446,8 +464,8 @@ fn an_edit_that_an_earlier_release_has_seen_is_not_followed_but_the_next_one_is(
     ] {
         let node = Node::after(ORIGINAL, &[Prepare, PowerCycle]).stopped();
         node.qm(edit);
-        node.files
-            .put(RECORD, Some(&earlier_record(&node).to_string()));
+        node.put_record(&first_record(&[Prepare, PowerCycle]).to_string());
+        node.migrate();
         let (node, had) = (node.automatic(), |it: &Node| {
             it.as_configured().most_memory()
         });

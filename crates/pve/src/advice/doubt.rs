@@ -4,7 +4,6 @@ use std::fmt;
 
 use crate::VmConfig;
 use crate::args::Argument;
-use crate::virtio_mem::Support;
 use vm_autoscale_model::{Mib, sanitize};
 
 /// The device costs 64 MiB of bounce buffers. A smaller guest would never give its growth back, or would not even boot.
@@ -34,11 +33,10 @@ pub(super) enum Doubt {
     Hookscript,
     /// The name of an option in `args`.
     Argument(String),
-    OlderAgent,
 }
 
 impl Doubt {
-    pub(super) fn about(config: &VmConfig, support: Support) -> Option<Self> {
+    pub(super) fn about(config: &VmConfig) -> Option<Self> {
         let is_tried = |option: &Argument<'_>| {
             let mut tried = TRIED.iter();
             tried.any(|(name, start)| option.name == *name && option.value.starts_with(start))
@@ -55,7 +53,7 @@ impl Doubt {
                 .next();
             Some(Self::Argument(sanitize(name.unwrap_or_default(), 20)))
         } else {
-            (!support.is_counted).then_some(Self::OlderAgent)
+            None
         }
     }
 }
@@ -63,10 +61,16 @@ impl Doubt {
 impl fmt::Display for Doubt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::TooSmall => write!(f, "virtio-mem takes too much from a VM below {LEAST_MEMORY}"),
-            Self::Hookscript => f.write_str("its hookscript may test or rewrite args, where the virtio-mem device would go"),
-            Self::Argument(name) => write!(f, "`-{name}` in args has not been tried with virtio-mem"),
-            Self::OlderAgent => f.write_str("the cluster has an agent before 0.7.0, which cannot count the memory of virtio-mem"),
+            Self::TooSmall => write!(
+                f,
+                "virtio-mem takes too much from a VM below {LEAST_MEMORY}"
+            ),
+            Self::Hookscript => f.write_str(
+                "its hookscript may test or rewrite args, where the virtio-mem device would go",
+            ),
+            Self::Argument(name) => {
+                write!(f, "`-{name}` in args has not been tried with virtio-mem")
+            }
         }
     }
 }

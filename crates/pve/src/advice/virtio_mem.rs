@@ -148,7 +148,7 @@ impl Adviser<'_> {
                 "only root@pam may add the virtio-mem device to args{other_method}"
             ));
         }
-        let doubt = Doubt::about(config, support).filter(|_| config.virtio_mem.is_none())?;
+        let doubt = Doubt::about(config).filter(|_| config.virtio_mem.is_none())?;
         Some(if other_method.is_empty() {
             format!("{doubt}; `memory.method: virtio-mem` adds the device anyway")
         } else {

@@ -16,7 +16,6 @@ pub(super) struct ResourceJson {
     unit: String,
     need: Option<f64>,
     allocation: Option<f64>,
-    #[serde(rename = "lever")]
     method: Option<Method>,
     min: Option<f64>,
     max: Option<f64>,

@@ -424,7 +424,7 @@ fn report_after_cut(vmid: u32, verdict: &str, at: Moment) -> Option<Arc<NeedRepo
     let mut guest: GuestNeed = serde_json::from_value(serde_json::json!({
         "vmid": vmid, "kind": "qemu", "name": "erp", "node": "pve1", "tags": [], "managed": false, "verdict": verdict,
         "cpu": need("fits"), "memory": need(verdict), "freed_mib": 0, "freed_live_mib": 0, "pending": [], "next": [],
-        "rightsized": {"at": at, "memory": {"from": 8192, "to": 4096, "staged": false}},
+        "rightsized": {"at": at, "memory": {"from": 8192, "to": 4096, "pending": false}},
     }))
     .unwrap();
     guest.cpu.grow_to = None;

@@ -22,8 +22,8 @@ export function noAdvice(guest, resource) {
   const {no_advice: code, holds_from: from, size: enough, left_out: why} = guest[resource];
   if (why) return `${amount(UNITS[resource], enough)} cannot be set: ${why}`;
   if (code === 'too_early') return `${amount(UNITS[resource], enough)} is provisional${from ? ` until ${day(from)}` : ''}: a smaller size needs 7 days of data`;
-  if (code === 'was_short') return `the peak would allow less ${NAMES[resource]}, but the guest was ${resource === 'cpu' ? 'CPU-bound' : 'under memory pressure'}`;
-  if (code === 'no_room') return `the node has too little free ${NAMES[resource]} for a larger size`;
+  if (code === 'was_under_pressure') return `the peak would allow less ${NAMES[resource]}, but the guest was ${resource === 'cpu' ? 'CPU-bound' : 'under memory pressure'}`;
+  if (code === 'no_capacity') return `the node has too little free ${NAMES[resource]} for a larger size`;
   if (code === 'held_below') return `the configured size is enough, but the guest has less ${NAMES[resource]} than that`;
 }
 
@@ -34,7 +34,7 @@ export const largerSize = ({size, configured}) => size != null && configured != 
 export function RecommendedSize({guest}) {
   const sizes = (/** @type {(resource: Resource) => number | false | null | undefined} */ of) =>
     RESOURCES.filter(of).map((resource) => amount(UNITS[resource], of(resource))).join(', ');
-  const pending = sizes((resource) => guest.rightsized?.[resource]?.staged && guest.rightsized[resource].to);
+  const pending = sizes((resource) => guest.rightsized?.[resource]?.pending && guest.rightsized[resource].to);
   const advised = sizes((resource) => guest[resource].advised);
   const early = sizes((resource) => guest[resource].no_advice === 'too_early' && guest[resource].size);
   const title = RESOURCES.flatMap((resource) => noAdvice(guest, resource) ?? []).map(sentence).join('\n');
@@ -68,7 +68,7 @@ export function findings(guest, resource) {
     need.unseen_kills && `the kernel has counted ${counted(need.unseen_kills, 'OOM kill')} since the guest started`,
     need.no_advice === 'gains_nothing' && (resource === 'cpu' ? 'idle cores cost the node nothing' : 'the unused limit of a container costs the node nothing'),
     noAdvice(guest, resource),
-    set && (set.staged ? `${show(set.to)} is pending until the next power cycle (\`qm reboot ${guest.vmid}\`)` : `the size was set from ${show(set.from)} to ${show(set.to)}`),
+    set && (set.pending ? `${show(set.to)} is pending until the next power cycle (\`qm reboot ${guest.vmid}\`)` : `the size was set from ${show(set.from)} to ${show(set.to)}`),
   ];
   return all.filter(Boolean).map((text) => `${sentence(text)}.`).join(' ');
 }

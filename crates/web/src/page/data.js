@@ -154,7 +154,7 @@ function withNeed(assessed, now) {
 /** The admin's size, without the overhead of a ceiling. @param {Guest} guest @param {Resource} resource */
 export function configuredSize(guest, resource) {
   const {configured, overhead} = guest[resource];
-  const full = (resource === 'memory' && guest.state?.owners_memory) || configured;
+  const full = (resource === 'memory' && guest.state?.configured_memory) || configured;
   return full == null ? full : full - (overhead ?? 0);
 }
 

@@ -25,7 +25,7 @@ export function figures(nodes) {
     taken: sum(guests, ({managed, memory: {configured, has}}) => (managed && configured && has ? Math.max(0, configured - has) : 0)),
     freeable: sum(guests, (guest) => guest.freed_mib),
     freeableLive: sum(guests, (guest) => guest.freed_live_mib),
-    scaleUps: nodes.some(({overview}) => overview.growths == null) ? undefined : sum(nodes, ({overview}) => overview.growths),
+    scaleUps: nodes.some(({overview}) => overview.scale_ups == null) ? undefined : sum(nodes, ({overview}) => overview.scale_ups),
   };
 }
 

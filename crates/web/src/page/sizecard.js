@@ -14,7 +14,7 @@ const RECLAIMED = ['gives_way', 'lends', 'gets_back'];
 
 /** Why the guest has `excess` more than its configured size, or less if that is negative. @param {Guest} guest @param {Resource} resource @param {number} excess */
 function cause({state, managed, rightsized}, resource, excess) {
-  if (excess > 0 && rightsized?.[resource]?.staged) return '';
+  if (excess > 0 && rightsized?.[resource]?.pending) return '';
   if (!state) return managed ? '' : 'The agent does not change this guest.';
   const {reason, last} = state[resource];
   const why = resource === 'memory' ? state.memory_target?.reason : last?.change.reason;

@@ -25,8 +25,8 @@ async function resize(guest, method, body) {
   const answer = await send(guest, 'rightsize', body, method);
   const changed = RESOURCES.filter((resource) => answer[resource]);
   const changes = changed.map((resource) => {
-    const {from, to, staged} = answer[resource] ?? {};
-    return `${NAMES[resource]} ${amount(UNITS[resource], from)} → ${amount(UNITS[resource], to)} ${staged ? 'at the next power cycle' : 'now'}`;
+    const {from, to, pending} = answer[resource] ?? {};
+    return `${NAMES[resource]} ${amount(UNITS[resource], from)} → ${amount(UNITS[resource], to)} ${pending ? 'at the next power cycle' : 'now'}`;
   });
   const remarks = [...answer.left_out.map(({resource, why}) => `${NAMES[resource]} left out: ${why}`), ...answer.warnings];
   /** @type {Step} */
@@ -169,7 +169,7 @@ export const GROW = {
       const warnings = done.preparation?.warnings ?? [];
       const ranges = (done.reach?.ranges ?? []).filter(({max, size}) => max > size);
       // A preparation that waits for its power cycle has succeeded.
-      const isOpen = warnings.length || ranges.some((range) => range.needs_attention && range.gap?.code !== 'power_cycle');
+      const isOpen = warnings.length || ranges.some((range) => range.needs_attention && range.hindrance?.code !== 'power_cycle');
       const text = sentences(...ranges.map((range) => range.text), ...warnings);
       return {kind: isOpen ? 'warn' : 'good', text, note: sentences(...(done.preparation?.notes ?? [])), undo: () => undoGrow(guest, done, limits)};
     };

@@ -206,14 +206,14 @@ fn a_booting_windows_gets_no_warning() {
     let awaits_service = || {
         daemon.eventually("the range is not known", |state| {
             let range = memory_range(state);
-            range["gap"]["code"] == "unknown" && range.to_string().contains("BalloonService")
+            range["hindrance"]["code"] == "unknown" && range.to_string().contains("BalloonService")
         });
         decides(&daemon, 3);
         let doctor = node.agent(["doctor", "101"]).stdout;
         assert!(doctor.contains("no fault found"), "{doctor}");
         node.behave(101, |guest| guest.balloon_service = true);
         daemon.eventually("the range is known", |state| {
-            memory_range(state)["gap"].is_null()
+            memory_range(state)["hindrance"].is_null()
         });
     };
     node.qm(["start", "101"]).succeeded();
@@ -233,7 +233,7 @@ fn windows_that_ignores_new_vcpus_is_offered_a_cpu_limit_and_no_udev_rule() {
     let daemon = node.daemon();
     daemon.says("leaves new vCPUs offline");
     daemon.eventually("the range has the gap", |state| {
-        state["vms"][0]["ranges"][0]["gap"]["code"] == "offline_vcpus"
+        state["vms"][0]["ranges"][0]["hindrance"]["code"] == "offline_vcpus"
     });
     let commands = [
         "doctor 101",

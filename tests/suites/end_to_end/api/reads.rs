@@ -81,7 +81,6 @@ fn each_reading_command_prints_what_the_api_answers() {
                     "cluster" => data["at"] = Value::Null,
                     "doctor" | "guests/qemu/101/doctor" => {
                         data["node"][0]["message"] = Value::Null;
-                        data["node"][0]["told"] = Value::Null;
                     }
                     _ => {}
                 }

@@ -34,7 +34,7 @@ fn done(node: &Node, method: &str, path: &str, body: Value) -> Value {
 }
 
 fn change(from: u32, to: u32, pending: bool) -> Value {
-    json!({"from": f64::from(from), "to": f64::from(to), "staged": pending})
+    json!({"from": f64::from(from), "to": f64::from(to), "pending": pending})
 }
 
 fn power_cycle(node: &Node, vm: u32) {

@@ -72,7 +72,7 @@ fn a_backtest_without_changes_says_so_instead_of_printing_tables() {
 fn only_the_methods_of_a_guest_move_and_by_default_they_take_nothing() {
     let node = recorded_fleet();
     let ordinary = guest(&node, "nextcloud");
-    assert_eq!(ordinary["levers"], json!(["balloon"]));
+    assert_eq!(ordinary["methods"], json!(["balloon"]));
     assert_eq!(pairs(&ordinary["memory"]), [(0.0, 8192.0)]);
     let (cpu, memory) = (&ordinary["summary"]["cpu"], &ordinary["summary"]["memory"]);
     assert_eq!(cpu["shrink_always"], cpu["today"]);
@@ -83,7 +83,7 @@ fn only_the_methods_of_a_guest_move_and_by_default_they_take_nothing() {
             < 4.0 * 24.0
     );
     for without_method in ["firewall", "nas"] {
-        assert_eq!(guest(&node, without_method)["levers"], json!([]));
+        assert_eq!(guest(&node, without_method)["methods"], json!([]));
     }
 
     node.write_config("profiles: {default: {memory: {shrink: always}}}\n");

@@ -116,8 +116,8 @@ fn one_failing_source_or_guest_does_not_hide_the_others() {
     );
 
     let guests = guests(&node);
-    assert_eq!(guests[&101]["cpu"]["evidence"], "records");
-    assert_eq!(guests[&102]["cpu"]["evidence"], "now");
+    assert_eq!(guests[&101]["cpu"]["days_of_data"], "records");
+    assert_eq!(guests[&102]["cpu"]["days_of_data"], "now");
     assert!(
         guests[&102]["cpu"]["missing"]
             .to_string()
@@ -285,7 +285,7 @@ fn rrdcached_gives_the_busiest_minute_of_both_formats_without_pvesh() {
     for guest in guests.values() {
         let cpu = &guest["cpu"];
         assert_eq!(
-            [&cpu["peak"], &cpu["evidence"]],
+            [&cpu["peak"], &cpu["days_of_data"]],
             [&json!(3.0), &json!("records")],
             "{guest}"
         );

@@ -104,7 +104,7 @@ fn rightsize_is_suggested_only_for_the_guests_that_it_would_change() {
             })
         });
     }
-    assert_eq!(reported[&101]["memory"]["no_advice"], "no_room");
+    assert_eq!(reported[&101]["memory"]["no_advice"], "no_capacity");
     let text = node.agent(["report", "201"]).stdout;
     assert!(text.contains("lxc.cgroup2.memory.max"), "{text}");
 }
