@@ -266,7 +266,7 @@ fn gotify() -> (String, Receiver<String>) {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn the_task_with_thresholds_scales_both_ways_and_tells_gotify() {
-    const TOKEN: &str = "etc/vm-autoscale/gotify.token";
+    const TOKEN: &str = "etc/pve/priv/vm-autoscale/gotify.token";
     const NO_WAITING: &str = "profiles: {default: {policy: threshold, watch_first: 0s, hand_hold: 0s, cooldown: {down: 1s}, \
                               threshold: {stabilization: {down: 2s}}}}\n";
     let page = read_page("docs/thresholds.md");
