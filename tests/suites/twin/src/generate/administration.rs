@@ -1,4 +1,7 @@
 //! Days of the second week: the file prepares the VMs, and their admin resizes, clones, restores and migrates them.
+//!
+//! Nearly half of these guests lack a balloon driver, clear their memory at boot, or leave new vCPUs offline. One VM arrives reduced and
+//! without an opt-in.
 
 use fastrand::Rng;
 

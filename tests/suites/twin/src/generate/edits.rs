@@ -1,5 +1,8 @@
 //! Days on which the admin changes their mind about prepared VMs: smaller sizes, doublings, Revert, rollbacks and old values from a tool.
 //! Plain siblings run beside them.
+//!
+//! A VM with fewer `cores` than `vcpus` cannot start before the agent has reacted, so an edit that can cause this waits for a minute
+//! without a trouble.
 
 use super::administration::FOLLOWS_WARNING;
 use super::{Draw, SLOW_RISE};

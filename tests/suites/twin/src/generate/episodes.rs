@@ -1,4 +1,7 @@
 //! The events of a day. They come in episodes of a few minutes, because harm needs several of them at once.
+//!
+//! Programs rise at up to 1 GiB a second, and all page caches fill together. Guests start, reboot, fail over and migrate. Backups, a lost
+//! quorum, a slow `qm` and a stopped or paused agent get in the way, while the admin runs commands and their undos.
 
 use super::{Draw, rise_speed};
 use crate::day::{Begins, Command, END, Edit, Event, Guest, LARGE, Listing, Trouble, What};

@@ -1,4 +1,11 @@
 //! Draws a day from a seed: the guests, the `episodes` of the day, the memory of the node, and the `jobs` of the guests.
+//!
+//! On two of five days the configured sizes fit, and on the others the node is overcommitted 1.2 to 2 times. The guests always fit at
+//! rest, but their rises may not. They are Linux and Windows VMs and containers, managed by tags or not at all, and some VMs are stopped
+//! or on another node.
+//!
+//! The Linux VMs of a drawn day have `kvm: 0` and `memory.method: balloon`, so they grow by a ceiling. [`with_virtio_mem`] takes both
+//! away. In the run without the agent, no guest arrives reduced, and the admin sets the sizes of `rightsize` with `qm set`.
 
 mod administration;
 mod edits;

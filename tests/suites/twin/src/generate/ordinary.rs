@@ -2,6 +2,9 @@
 //!
 //! The Linux VMs are stock Debian 12 guests on KVM, and their page caches are full. Beside the events of any day, jobs of the growing
 //! guests follow each other, and the neighbours rise afterwards.
+//!
+//! The sizes fit with 0 to 25 % to spare, and up to three guests may grow. The others are unmanaged, share the node, or are only selected
+//! by a pattern. A quarter of the chains of jobs end with a paused or stopped agent.
 
 use fastrand::Rng;
 

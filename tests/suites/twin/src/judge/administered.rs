@@ -1,4 +1,7 @@
 //! Judges the VMs that the file prepares, and their plain siblings.
+//!
+//! A fault of the next start counts when it has lasted five minutes in which nothing hindered the agent. A kill within two seconds of an
+//! edit, or while the agent is stopped or paused, counts only as a guest kill.
 
 use vm_autoscale_model::Resource;
 

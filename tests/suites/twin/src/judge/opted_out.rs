@@ -1,4 +1,6 @@
 //! Judges the guests that have opted out.
+//!
+//! If the admin has edited the ceiling of such a VM, it is owed the `balloon` that `prepare` or `rightsize` wrote.
 
 use super::{Judge, Kind};
 use crate::day::{OWN_USE, Trouble};

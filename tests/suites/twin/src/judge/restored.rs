@@ -1,4 +1,7 @@
 //! Judges the guests after the last `release` and `prepare --undo`.
+//!
+//! The two commands come in either order. If releases wait for memory, the admin shuts their guests down one by one, so that every guest
+//! is checked. A VM that awaits a power cycle must have at least its size from before the undo, or the `balloon` that a command wrote.
 
 use std::collections::BTreeSet;
 

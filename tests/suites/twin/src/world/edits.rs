@@ -1,4 +1,10 @@
 //! The admin's edits of a guest, and what they mean for the file as the admin configured it.
+//!
+//! With `prepare: true`, a new `memory` or `cores` is the configured size, unless it equals the ceiling of the next start and the admin
+//! changes no other option of that row. Revert and a rollback bring back the size from before the pending edit, or that of the snapshot.
+//!
+//! Proxmox VE can demand a new `balloon` with a smaller `memory`. That value applies at once, so it stays as the size if Revert follows
+//! before the agent can act.
 
 use super::{Harm, Setting, Vm, World, with_pending_applied};
 use crate::day::{Edit, PREPARING, Row, Trouble};
