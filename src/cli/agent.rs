@@ -1,7 +1,7 @@
 //! Sends the requests of commands to the daemon of the node.
 
 use std::io::ErrorKind::{ConnectionRefused, NotFound};
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use hyper::Method;
@@ -111,11 +111,15 @@ pub(super) fn send<T: DeserializeOwned>(
 
 /// The client of the daemon. A daemon that hangs is an error, because it would not answer.
 pub(super) fn client(layout: &Layout) -> Result<Client, Failure> {
-    let state = read_state(layout).ok();
-    // If the daemon does not run, the client reports this.
-    let state = state.filter(State::has_process);
-    match state.and_then(|state| inactivity_reason(&state, clock::now())) {
-        Some(why) => Err(Failure::attention(why)),
+    // The state has all guests, so a command for many of them reads it only once.
+    static HANGS: OnceLock<Option<String>> = OnceLock::new();
+    let hangs = HANGS.get_or_init(|| {
+        // If the daemon does not run, the client reports this.
+        let state = read_state(layout).ok().filter(State::has_process)?;
+        inactivity_reason(&state, clock::now())
+    });
+    match hangs {
+        Some(why) => Err(Failure::attention(why.clone())),
         None => Ok(Client::new(layout.api_socket())),
     }
 }

@@ -78,6 +78,9 @@ pub(super) struct ConfigReport<'a> {
     error: Option<String>,
     faults: Vec<Fault>,
     warnings: Vec<Fault>,
+    /// The values of the cluster's file that the node's own file overrides.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    overridden: Vec<Fault>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     effective: Vec<Effective>,
     /// The windows of one VM.
@@ -269,6 +272,7 @@ fn check(
                 error: of_old_tool.clone().or_else(unreadable),
                 faults: error.faults().to_vec(),
                 warnings: Vec::new(),
+                overridden: Vec::new(),
                 effective: Vec::new(),
                 windows: Vec::new(),
                 ranges: Vec::new(),
@@ -319,6 +323,7 @@ fn usable(
         error: None,
         faults: Vec::new(),
         warnings: loaded.warnings.clone(),
+        overridden: loaded.overridden.clone(),
         effective,
         windows,
         ranges: guest.ranges.clone(),

@@ -2,16 +2,19 @@
 //!
 //! The text lists the problems. `--all` or a VMID adds the passed checks and the hints. JSON always has everything.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::output::OutputFormat;
-use super::prepare::text::command_for_each;
 use super::status::read_state;
 use super::{CommandResult, block_on, print_stderr, rights, show, words};
 use crate::diagnose::{DoctorReport, Gain, Scaling, Summary, VmFindings};
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::present::counted;
-use vm_autoscale_model::{Amount, Capability, Hindrance, Method, NodeName, Subject, Viewer, VmId};
+use vm_autoscale_model::present::{
+    command_for_each, counted, how_to_begin, power_cycle_step, shared_texts,
+};
+use vm_autoscale_model::{
+    Amount, Capability, Finding, GuestKind, Hindrance, Method, NodeName, Subject, Viewer, VmId,
+};
 
 /// The largest number of guests whose methods are listed. More of them would bury the findings.
 const IN_DETAIL: usize = 4;
@@ -61,29 +64,39 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     Ok(show(format, &report, || text(&report, &node, shows_all)).or_attention(findings > 0))
 }
 
-/// The findings about the node, then those about each guest, and the summary.
+/// The power cycles that are due, the findings about the node, those about guests, and the summary.
 fn text(report: &DoctorReport, node: &NodeName, shows_all: bool) -> String {
-    let mut text = node_findings(report, shows_all);
-    if !text.is_empty() {
-        text.insert_str(0, &format!("Node {node}\n"));
-    }
-    text += &if !shows_all {
-        guests_with_findings(&report.vms)
-    } else if report.vms.len() <= IN_DETAIL {
-        report.vms.iter().map(in_detail).collect()
+    let is_detailed = shows_all && report.vms.len() <= IN_DETAIL;
+    let mut text = if is_detailed {
+        String::new()
     } else {
-        guests_with_findings(&report.vms) + &other_guests(&report.vms)
+        power_cycles(&report.vms)
     };
+    let of_node = node_findings(report, shows_all);
+    if !of_node.is_empty() {
+        text += &format!("Node {node}\n{of_node}");
+    }
+    if is_detailed {
+        text.extend(report.vms.iter().map(in_detail));
+    } else {
+        text += &guests_with_findings(&report.vms);
+        text.extend(shows_all.then(|| other_guests(&report.vms)));
+    }
 
     let Summary { pass, warn, fail } = report.summary;
     let counts = format!("PASS {pass}, WARN {warn}, FAIL {fail}");
     text += &match warn + fail {
         _ if shows_all => format!("{}\n{counts}\n", offers(&report.vms)),
-        0 => format!("\nNo problems: {counts}. Add --all for details.\n"),
+        0 if !report.notes.iter().any(is_about_guests) => {
+            format!("\nNo problems: {counts}. Add --all for details.\n")
+        }
         _ => format!("\n{counts}. Add --all for details.\n"),
     };
     if report.vms.is_empty() {
-        text += "No VM of this node is managed. Opt one in: vm-autoscale manage VMID\n";
+        text += &format!(
+            "No guest of this node is managed. {}.\n",
+            how_to_begin("VMID")
+        );
     }
     text.trim_start().to_owned()
 }
@@ -94,16 +107,51 @@ fn node_findings(report: &DoctorReport, shows_all: bool) -> String {
         let result = if check.ok { "PASS" } else { "FAIL" };
         text += &format!("  {result} {}\n", check.message);
     }
-    for note in &report.notes {
-        // A note about a guest is a possible problem that only the admin can confirm.
-        if shows_all || matches!(note.about, Subject::Guests(_)) {
-            text += &format!("  note {note}\n");
-        }
-    }
-    for warning in &report.attention {
+    for warning in shared(&report.attention) {
         text += &format!("  WARN {warning}\n");
     }
+    for note in shared(
+        report
+            .notes
+            .iter()
+            .filter(|it| shows_all || is_about_guests(it)),
+    ) {
+        text += &format!("  note {note}\n");
+    }
     text
+}
+
+/// Such a note is a possible problem that only the admin can confirm.
+fn is_about_guests(note: &Finding) -> bool {
+    matches!(note.about, Subject::Guests(_))
+}
+
+/// The texts of `findings`. Those that differ only in their guest share one line.
+fn shared<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> Vec<String> {
+    let (mut lines, mut of_guests) = (Vec::new(), Vec::new());
+    for finding in findings {
+        match &finding.about {
+            Subject::Guests(vms) if vms.len() == 1 => {
+                of_guests.extend(vms.first().map(|vm| (*vm, finding.text.clone())))
+            }
+            _ => lines.push(finding.text.clone()),
+        }
+    }
+    let line = |(vms, text): (Vec<VmId>, String)| match vms[..] {
+        [_] => text,
+        _ => format!("for {}: {text}", words::ranges(&vms)),
+    };
+    lines.extend(shared_texts(of_guests).into_iter().map(line));
+    lines
+}
+
+/// One line for all VMs that wait for a power cycle.
+fn power_cycles(vms: &[VmFindings]) -> String {
+    let waiting = vms
+        .iter()
+        .filter(|vm| vm.kind == GuestKind::Qemu && vm.power_cycle.is_some());
+    let waiting = Vec::from_iter(BTreeSet::from_iter(waiting.map(|vm| vm.vmid)));
+    power_cycle_step(&waiting).map_or_else(String::new, |step| format!("WARN {step}\n"))
 }
 
 fn heading(vm: &VmFindings) -> String {
@@ -113,15 +161,16 @@ fn heading(vm: &VmFindings) -> String {
     }
 }
 
-fn findings(vm: &VmFindings) -> String {
+fn findings<'a>(vm: &'a VmFindings, warnings: impl Iterator<Item = &'a Finding>) -> String {
     let faults = vm.faults.iter().map(|fault| format!("  FAIL {fault}\n"));
-    let warnings = vm.attention.iter().map(|why| format!("  WARN {why}\n"));
-    faults.chain(warnings).collect()
+    faults
+        .chain(warnings.map(|why| format!("  WARN {why}\n")))
+        .collect()
 }
 
 /// The changes that a guest can expect, its methods, and its findings.
 fn in_detail(vm: &VmFindings) -> String {
-    let mut text = heading(vm);
+    let mut text = heading(vm) + &findings(vm, vm.warnings());
     // The other ranges are among the findings.
     let ranges = vm
         .ranges
@@ -139,7 +188,6 @@ fn in_detail(vm: &VmFindings) -> String {
         }
         text.extend(found.hints.iter().map(|hint| format!("  note {hint}\n")));
     }
-    text += &findings(vm);
     if vm.is_clean() {
         text += "  PASS no fault found\n";
     }
@@ -168,13 +216,19 @@ fn capability(method: Method, can: &Capability, scaling: &Scaling) -> String {
     can.to_string()
 }
 
+/// The findings without the power cycles of VMs. Guests with equal findings share them.
 fn guests_with_findings(vms: &[VmFindings]) -> String {
+    let texts = vms.iter().map(|vm| {
+        let restart = vm.power_cycle.iter().filter(|_| vm.kind == GuestKind::Lxc);
+        (vm.vmid, findings(vm, restart.chain(&vm.attention)))
+    });
     let mut text = String::new();
-    for vm in vms {
-        let findings = findings(vm);
-        if !findings.is_empty() {
-            text += &(heading(vm) + &findings);
-        }
+    for (ids, findings) in shared_texts(texts.filter(|(_, text)| !text.is_empty())) {
+        text += &match vms.iter().find(|vm| ids == [vm.vmid]) {
+            Some(vm) => heading(vm),
+            None => format!("\nGuests {}\n", words::ranges(&ids)),
+        };
+        text += &findings;
     }
     text
 }

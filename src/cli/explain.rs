@@ -5,7 +5,7 @@ mod size;
 use std::io;
 
 use super::output::OutputFormat;
-use super::status::{agent_warnings, is_at_limit, read_state, unmet_need, warn_if_inactive};
+use super::status::{agent_warnings, is_at_limit, read_state, steps, unmet_need, warn_if_inactive};
 use super::table::wrapped;
 use super::times::TimeRange;
 use super::{CommandResult, Failure, agent, etc_pve, history, manage, print_stderr, show, words};
@@ -17,8 +17,8 @@ use vm_autoscale_model::present::{
     adaptive_rule, cache_rule, quorum_problem, resting_rule, span, sufficient_sizes,
 };
 use vm_autoscale_model::{
-    Actor, Amount, Cores, Event, EventKind, GuestKind, Hindrance, Moment, Outlook, Problem,
-    Reading, VmId, sanitize,
+    Actor, Amount, Cores, Event, EventKind, GuestKind, Moment, Outlook, Problem, Reading, VmId,
+    sanitize,
 };
 use vm_autoscale_observe::AUTO_BALLOONING;
 use vm_autoscale_record::{ResourceState, State, VmState, events};
@@ -180,6 +180,7 @@ fn text_with(
     let age = span(now.since(state.at));
     let mut lines = agent_warnings(state, now);
     lines.extend(quorum_problem(&state.quorate));
+    lines.extend(steps(state, |other| other == vm.vmid));
     lines.push(format!(
         "{} {} ({}) on {}, decided {age} ago",
         vm.kind, vm.vmid, vm.name, vm.node
@@ -194,9 +195,6 @@ fn text_with(
         _ => true,
     });
     lines.extend(own.map(|problem| format!("Problem: {}", problem.why)));
-    let unused = (vm.ranges.iter())
-        .filter(|it| matches!(it.hindrance, Some(Hindrance::UnusedVirtioMem { .. })));
-    lines.extend(unused.map(|range| format!("Problem: {}", range.text)));
     lines.extend(override_lines(vm, now));
     for resource in [&vm.cpu, &vm.memory] {
         lines.push(String::new());
@@ -331,7 +329,7 @@ fn resource_lines(vm: &VmState, state: &ResourceState, now: Moment) -> Vec<Strin
         lines.push(format!("  peak       {peak}"));
     }
     if let Some(cache) = &state.small_cache {
-        lines.push(format!("  cache      {}", cache.sentence(vm.vmid)));
+        lines.push(format!("  cache      {}", cache.sentence()));
     }
     lines.push(format!("  decision   {decision}"));
     lines.push(format!("  acts when  {}", words::acts_when(vm, state, now)));

@@ -165,6 +165,7 @@ pub(super) fn state() -> State {
         },
         releases: Vec::new(),
         power_cycles: Vec::new(),
+        starved_unmanaged: Vec::new(),
         released: Vec::new(),
         reduced_copies: Vec::new(),
         problems: Vec::new(),

@@ -5,19 +5,27 @@
 use clap::{Arg, Command};
 
 use super::table::wrapped;
+use vm_autoscale_model::present::CONFIG_FILE;
 
 /// The headings of the help with their commands. A command that only a service or a package's script runs is in no group.
 const GROUPS: [(&str, &[&str]); 2] = [
     (
         "Scale guests",
-        &["check-config", "manage", "pause", "resume", "release"],
+        &[
+            "report",
+            "check-config",
+            "manage",
+            "pause",
+            "resume",
+            "release",
+        ],
     ),
     ("Find out why", &["status", "explain", "history", "doctor"]),
 ];
 
 /// The groups that `--help` lists and `-h` does not.
 const RARE_GROUPS: [(&str, &[&str]); 4] = [
-    ("Find the right sizes", &["report", "rightsize", "trends"]),
+    ("Find the right sizes", &["rightsize", "trends"]),
     ("Plan and bill", &["backtest", "ledger"]),
     ("Set up", &["prepare", "notify-test", "import-config"]),
     (
@@ -71,8 +79,14 @@ pub(super) fn arranged(program: Command) -> Command {
     let template = format!(
         "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{groups}{{after-help}}\n\n\
          {header}Options:{header:#}\n{{options}}\n\n\
-         `vm-autoscale COMMAND --help` explains a command. To let a guest grow, give it a\n\
-         range in /etc/vm-autoscale/config.yaml; `man vm-autoscale-guests` shows how."
+         `vm-autoscale COMMAND --help` explains a command. To let VM 117 grow, write this\n\
+         to {CONFIG_FILE} (more in `man vm-autoscale-guests`):\n  \
+         select: {{vms: [117]}}\n  \
+         vms:\n    \
+         117:\n      \
+         prepare: true\n      \
+         cpu: {{max: 200%}}\n      \
+         memory: {{max: 200%}}"
     );
     program
         .after_help("`vm-autoscale --help` and `man vm-autoscale` list more commands.")

@@ -170,7 +170,7 @@ fn text(kind: GuestKind, limited: &LimitsSet) -> String {
     lines.extend(allowed(&allow.cpu, "cpu"));
     lines.extend(allowed(&allow.memory, "memory"));
     if allow.is_nothing() {
-        lines.push(format!("The guest's profile does not allow users to set limits. An admin sets them with `vm-autoscale manage {vm} --max-cpu N`."));
+        lines.push(format!("The guest's profile does not allow users to set limits. An admin sets them under vms.{vm} in the configuration file."));
     }
     lines.join("\n") + "\n"
 }

@@ -10,16 +10,19 @@ use serde_json::json;
 
 use super::limits::{from_ends, limits, reversed, size};
 use super::output::OutputFormat;
+use super::prepare::may_set_ceilings;
 use super::selection::{SelectedGuest, Selection};
 use super::{
-    CommandResult, Exit, Failure, agent, block_on, etc_pve, print_stderr, print_wrapped,
-    read_active_settings, show,
+    CommandResult, Exit, Failure, agent, block_on, etc_pve, for_each_guest, print_stderr,
+    print_wrapped, read_active_settings, show,
 };
 use crate::diagnose::{measure, unknown_profile};
 use vm_autoscale_api::Managed;
+use vm_autoscale_api::text::managed;
 use vm_autoscale_cluster::{Mounted, OwnedConfig};
 use vm_autoscale_config::WrittenLimit;
 use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::present::how_to_begin;
 use vm_autoscale_model::{
     AdminLimits, AmbiguousLimit, Bound, Cores, CpuMethod, Hindrance, Mib, RequestedLimits,
     Resource, VmId,
@@ -92,7 +95,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     if args.selection.single().is_some() {
         let guest = selected.here.first().ok_or_else(|| failures.concat())?;
         let managed = opt_in(args, layout, guest)?;
-        return Ok(show(format, &managed, || text::of_one(&managed)));
+        return Ok(show(format, &managed, || managed::text(&managed)));
     }
     if agent::is_absent(layout) {
         return Err(
@@ -105,15 +108,18 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         guests: Vec::new(),
         failures,
     };
-    for guest in &selected.here {
-        match opt_in(args, layout, guest) {
-            Ok(managed) => {
-                // Each `qm set` takes about a second, so the lines show the progress.
-                if format == OutputFormat::Text {
-                    print_wrapped(&text::among_many(&guest.to_string(), &managed));
-                }
-                result.guests.push(managed);
-            }
+    let is_alone = may_ask(args) || args.prepare && may_set_ceilings(layout);
+    let results = for_each_guest(&selected.here, is_alone, |guest| {
+        let managed = opt_in(args, layout, guest)?;
+        // Each `qm set` takes about a second, so the lines show the progress.
+        if format == OutputFormat::Text {
+            print_wrapped(&managed::among_many(&guest.to_string(), &managed));
+        }
+        Ok::<_, Failure>(managed)
+    });
+    for (guest, managed) in selected.here.iter().zip(results) {
+        match managed {
+            Ok(managed) => result.guests.push(managed),
             Err(failure) => result
                 .failures
                 .push(format!("{guest}: {}", failure.message)),
@@ -128,6 +134,13 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     })
 }
 
+/// Whether the command sets a maximum, and can ask before one that is too low.
+fn may_ask(args: &Args) -> bool {
+    let cpu = args.max_cpu.or(args.cpu.and_then(|range| range.max));
+    let [_, memory] = args.memory_limits();
+    (cpu.is_some() || memory.is_some()) && io::stdin().is_terminal() && io::stderr().is_terminal()
+}
+
 fn opt_in(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<Managed, Failure> {
     let path = format!("guests/{}/{}/manage", guest.kind.key(), guest.id);
     let stored = || stored_limits(layout, guest);
@@ -139,23 +152,21 @@ fn opt_in(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<Managed
         None => from_ends(min, max, || Ok(stored()?.memory))?,
     };
     let cpu = cpu.or(args.cpu);
-    let has_maximum =
-        cpu.is_some_and(|it| it.max.is_some()) || memory.is_some_and(|it| it.max.is_some());
-    if has_maximum && io::stdin().is_terminal() && io::stderr().is_terminal() {
+    if may_ask(args) {
         let preview = json!({ "cpu": cpu, "memory": memory, "dry_run": true });
         // The command itself reports why it cannot be done.
         if let Ok(preview) = agent::send_command(layout, Method::POST, &path, preview) {
             confirm_maximums(layout, guest, &preview)?;
         }
     }
-    let mut fields = json!({ "profile": args.profile, "cpu": cpu, "memory": memory, "prepare": args.prepare.then_some(true) });
-    // An agent that was not restarted since an upgrade refuses the field.
-    if let Some(method) = args.cpu_method {
-        fields["cpu_method"] = json!(method);
-    }
-    if !args.selection.names(guest) {
-        fields["in_group"] = json!(true);
-    }
+    let fields = json!({
+        "profile": args.profile,
+        "cpu": cpu,
+        "memory": memory,
+        "cpu_method": args.cpu_method,
+        "prepare": args.prepare,
+        "in_group": !args.selection.names(guest),
+    });
     agent::send_command(layout, Method::POST, &path, fields)
 }
 
@@ -226,7 +237,7 @@ fn stored_limits(layout: &Layout, guest: &SelectedGuest) -> Result<AdminLimits, 
 
 /// The end of a sentence about the unmanaged guest `vm`: its exclusion, or how to opt it in.
 pub(super) fn why_unmanaged(layout: &Layout, vm: VmId) -> String {
-    let opt_in = format!("is not managed on this node; opt it in: `vm-autoscale manage {vm}`");
+    let opt_in = format!("is not managed on this node. {}", how_to_begin(vm));
     let (root, advice) = (layout.clone(), opt_in.clone());
     let read = move || {
         let settings = read_active_settings(&root).ok()?;

@@ -404,6 +404,20 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     exit.into()
 }
 
+/// The results of `work` for all `guests`, in their order. Several run at once, unless each must run alone.
+fn for_each_guest<G: Sync, R: Send>(
+    guests: &[G],
+    is_alone: bool,
+    work: impl Fn(&G) -> R + Sync,
+) -> Vec<R> {
+    let threads = if is_alone {
+        1
+    } else {
+        crate::commands::GUESTS_AT_ONCE
+    };
+    vm_autoscale_host::map_in_threads(guests, threads, work)
+}
+
 /// Runs `work` on a runtime of its own and waits for the result.
 fn block_on<T>(work: impl Future<Output = T>) -> Result<T, String> {
     let runtime = tokio::runtime::Builder::new_current_thread()

@@ -2,19 +2,21 @@
 
 pub(super) mod text;
 
-use std::io::IsTerminal;
-
 use hyper::Method;
 use serde::Serialize;
 use serde_json::json;
 
 use super::output::OutputFormat;
 use super::selection::{SelectedGuest, Selection};
-use super::{CommandResult, Exit, Failure, agent, block_on, print_stderr, show};
+use super::{
+    CommandResult, Exit, Failure, agent, block_on, for_each_guest, print_stderr,
+    read_active_settings, show,
+};
 use crate::commands::{NodeLock, PrepareOrder, offline};
 use vm_autoscale_api::Prepared;
+use vm_autoscale_api::text::prepared::{Flags, has_fault};
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::Start;
+use vm_autoscale_model::MemoryMethod;
 use vm_autoscale_record::logging;
 
 /// Show or set the options that let VMs grow while they run
@@ -73,6 +75,13 @@ impl Args {
     pub(super) fn writes(&self) -> bool {
         self.yes || self.undo
     }
+
+    fn flags(&self) -> Flags {
+        Flags {
+            yes: self.yes,
+            terraform: self.terraform,
+        }
+    }
 }
 
 /// The result of `prepare` for a selection other than one VMID.
@@ -93,18 +102,16 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     let mut failures = selected.not_here();
     let _log = args.offline.then(|| logging::to_journal(layout));
     if args.selection.single().is_some() {
-        let guest = selected.here.first().ok_or_else(|| failures.concat())?;
-        let prepared = prepare(args, layout, guest)?;
+        let mut results = prepare_all(args, layout, &selected.here)?;
+        let prepared = results.pop().ok_or_else(|| failures.concat())??;
         let shown = show(format, &prepared, || text::of_one(args, &prepared));
         return Ok(shown.or_attention(needs_attention(args, &prepared)));
     }
 
-    if args.writes() && std::io::stderr().is_terminal() {
-        print_stderr("each VM takes a few seconds");
-    }
     let mut guests = Vec::new();
-    for guest in &selected.here {
-        match prepare(args, layout, guest) {
+    let results = prepare_all(args, layout, &selected.here)?;
+    for (guest, result) in selected.here.iter().zip(results) {
+        match result {
             Ok(prepared) => guests.push(prepared),
             Err(failure) => failures.push(format!("{guest}: {}", failure.message)),
         }
@@ -121,18 +128,47 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
     })
 }
 
-fn prepare(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<Prepared, Failure> {
-    let order = PrepareOrder {
+fn order(args: &Args, guest: &SelectedGuest) -> PrepareOrder {
+    PrepareOrder {
         is_root: true,
         vm: guest.id,
         deflate_on_oom: args.deflate_on_oom,
         only_needed: args.selection.single().is_none() && !args.undo,
         limits: Default::default(),
-    };
+    }
+}
+
+fn prepare_all(
+    args: &Args,
+    layout: &Layout,
+    guests: &[SelectedGuest],
+) -> Result<Vec<Result<Prepared, Failure>>, Failure> {
     if !args.writes() {
         // Showing the settings needs no agent.
-        return Ok(block_on(offline::show_preparation(layout, order))??);
+        let orders = guests.iter().map(|guest| order(args, guest)).collect();
+        let previews = block_on(offline::show_preparations(layout, orders))??;
+        return Ok(previews.into_iter().map(|preview| Ok(preview?)).collect());
     }
+    let is_alone = args.offline || args.deflate_on_oom || !args.undo && may_set_ceilings(layout);
+    Ok(for_each_guest(guests, is_alone, |guest| {
+        prepare(args, layout, guest)
+    }))
+}
+
+/// Whether a preparation can set a memory ceiling. That counts the ceilings of the other VMs, so it must wait for the one before it.
+pub(super) fn may_set_ceilings(layout: &Layout) -> bool {
+    read_active_settings(layout).map_or(true, |settings| {
+        let sections = settings
+            .vms
+            .values()
+            .flat_map(|it| it.by_profile.values().flatten());
+        let mut all = settings.profiles.values().chain(sections.map(Box::as_ref));
+        all.any(|own| own.memory.method == MemoryMethod::Balloon)
+    })
+}
+
+fn prepare(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<Prepared, Failure> {
+    let order = order(args, guest);
     if args.offline {
         let lock = NodeLock::take(layout)?;
         return Ok(block_on(offline::prepare(
@@ -152,7 +188,5 @@ fn needs_attention(args: &Args, prepared: &Prepared) -> bool {
     } else {
         waits || prepared.has_changes()
     };
-    is_unfinished
-        || !prepared.warnings.is_empty()
-        || matches!(prepared.start, Start::Refused | Start::Unknown)
+    is_unfinished || has_fault(prepared)
 }

@@ -6,6 +6,10 @@
 mod capacity;
 mod preparation;
 mod requested;
+mod stop;
+
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
 
 use hyper::Method;
 use serde::Serialize;
@@ -15,10 +19,12 @@ use super::output::OutputFormat;
 use super::selection::{Selected, SelectedGuest, Selection};
 use super::status::read_state;
 use super::{
-    CommandResult, Exit, Failure, agent, block_on, etc_pve, other_nodes, print_stderr,
-    print_wrapped, show, words,
+    CommandResult, Exit, Failure, agent, block_on, etc_pve, for_each_guest, other_nodes,
+    print_stderr, print_wrapped, show, words,
 };
+use crate::commands::offline::ToRelease;
 use crate::commands::{NodeLock, offline};
+use vm_autoscale_api::text::released;
 use vm_autoscale_api::{ReleaseRequested, Released, Reply};
 use vm_autoscale_host::khugepaged;
 use vm_autoscale_host::paths::Layout;
@@ -26,7 +32,7 @@ use vm_autoscale_model::present::counted;
 use vm_autoscale_model::{GuestKind, VmId};
 use vm_autoscale_record::logging;
 
-const AFTER_HELP: &str = "The emergency stop is `vm-autoscale pause`, then `vm-autoscale release --all`. A guest stays \
+const AFTER_HELP: &str = "The emergency stop is `vm-autoscale release --all`: it pauses the node until all guests are released. A guest stays \
     released until `vm-autoscale manage`, even if select.vms lists it. The settings of `prepare` stay without --undo-prepare. A VM whose configured size \
     does not fit into the node stays managed until enough memory is free; the exit code is then 3.";
 
@@ -91,7 +97,7 @@ enum Progress {
 impl GuestResult {
     fn text(&self, is_alone: bool) -> String {
         match self {
-            Self::Released(released) => text(released, is_alone),
+            Self::Released(released) => released::text(released, is_alone),
             Self::Requested { kind, request, .. } => format!(
                 "{kind} {}: the agent of node {} is asked to release the guest\n",
                 request.vmid, request.node
@@ -130,7 +136,9 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         let cancelled = cancel(vm, kind, layout)?;
         return Ok(show(format, &cancelled, || cancelled_line(kind, vm)));
     }
-    let Progress::Ended(result) = release(vm, kind, args, offline, layout)? else {
+    let is_only_prepared = || preparation::is_only_prepared(layout, vm);
+    let Progress::Ended(result) = release(vm, kind, args, offline, layout, is_only_prepared)?
+    else {
         let advice = capacity::advice(layout, &[vm], offline.is_some());
         return Err(Failure::attention(advice));
     };
@@ -244,13 +252,19 @@ fn release_many(
 ) -> CommandResult {
     let node = vm_autoscale_pve::node_name(layout)?;
     let mut guests = block_on(offline::managed_or_changed(layout))??;
-    let to_release = Vec::from_iter(guests.iter().map(|(vm, ..)| *vm));
+    let to_release = BTreeSet::from_iter(guests.iter().map(|guest| guest.vm));
     if args.undo_prepare {
-        for vm in preparation::prepared_vms(layout, &node)? {
-            if guests.iter().all(|(known, ..)| *known != vm) {
-                guests.push((vm, GuestKind::Qemu, node.clone()));
-            }
-        }
+        let prepared = preparation::prepared_vms(layout, &node)?.into_iter();
+        guests.extend(
+            prepared
+                .filter(|vm| !to_release.contains(vm))
+                .map(|vm| ToRelease {
+                    vm,
+                    kind: GuestKind::Qemu,
+                    node: node.clone(),
+                    is_copy: false,
+                }),
+        );
     }
     let mut summary = Summary::default();
     if !args.selection.all {
@@ -262,24 +276,24 @@ fn release_many(
                 .chain(&selected.elsewhere)
                 .map(|guest| guest.id),
         );
-        guests.retain(|(vm, ..)| ids.contains(vm));
+        guests.retain(|guest| ids.contains(&guest.vm));
         summary.unmanaged = ids.len() - guests.len();
         let is_left_out =
-            |guest: &SelectedGuest| !args.cluster && guests.iter().any(|(vm, ..)| *vm == guest.id);
+            |guest: &SelectedGuest| !args.cluster && guests.iter().any(|it| it.vm == guest.id);
         selected.elsewhere.retain(is_left_out);
         summary.not_here = report_not_here(&selected);
     }
     let all = guests.len();
-    guests.retain(|(.., owner)| args.cluster || *owner == node);
+    guests.retain(|guest| args.cluster || guest.node == node);
     if args.selection.all && all > guests.len() && !other_nodes::is_relayed() {
         print_stderr(format_args!(
             "this leaves {} on other nodes alone; `vm-autoscale release --all --cluster` releases them too",
             counted(all - guests.len(), "guest")
         ));
     }
-    // The other agents work meanwhile, and a slow release here does not delay them.
-    guests.sort_by_key(|(.., owner)| *owner == node);
+    let stops_all = args.selection.all && offline.is_none();
     if guests.is_empty() && args.selection.all {
+        stop::end(layout);
         let place = if args.cluster {
             "the cluster"
         } else {
@@ -290,30 +304,58 @@ fn release_many(
         return Ok(show(format, &summary.results, || text).or_attention(!is_restored));
     }
 
-    for (vm, kind, owner) in guests {
+    let release_one = |&ToRelease {
+                           vm,
+                           kind,
+                           node: ref owner,
+                           ..
+                       }: &ToRelease| {
         // Only a guest's own node releases it, so a guest of another node needs a request.
-        let result = if owner == node {
-            release(vm, kind, args, offline, layout)
+        let result = if *owner == node {
+            release(vm, kind, args, offline, layout, || {
+                Ok(!to_release.contains(&vm))
+            })
         } else {
             request_remote_release(vm, kind, args.force, offline, layout).map(Progress::Ended)
         };
+        // A person sees each result at once. A program gets one list at the end.
+        if let (Ok(Progress::Ended(result)), OutputFormat::Text) = (&result, format) {
+            print_wrapped(&result.text(false));
+        }
+        (vm, kind, result)
+    };
+    if stops_all && guests.iter().filter(|guest| guest.node == node).count() > 1 {
+        stop::begin(layout);
+    }
+    // The other agents work meanwhile, and a slow release here does not delay them.
+    let turn = |guest: &ToRelease| (guest.node == node, !guest.is_copy);
+    guests.sort_by_key(turn);
+    let turns = guests.chunk_by(|a, b| turn(a) == turn(b));
+    let results = Vec::from_iter(
+        turns.flat_map(|guests| for_each_guest(guests, offline.is_some(), release_one)),
+    );
+    if stops_all {
+        stop::end(layout);
+    }
+
+    // An earlier release can have ended meanwhile, and the agent then refuses another.
+    let left = LazyCell::new(|| block_on(offline::managed_or_changed(layout)).flatten());
+    let is_released = |vm| {
+        left.as_ref()
+            .is_ok_and(|left| left.iter().all(|it| it.vm != vm))
+    };
+    for (vm, kind, result) in results {
         match result {
             Ok(Progress::LacksMemory) => {
                 summary.unfinished.push(vm);
                 summary.lack_memory.push(vm);
             }
-            Ok(Progress::Ended(result)) => {
-                // A person sees each result at once. A program gets one list at the end.
-                if format == OutputFormat::Text {
-                    print_wrapped(&result.text(false));
-                }
-                summary.results.push(result);
-            }
+            Ok(Progress::Ended(result)) => summary.results.push(result),
             Err(failure) if failure.exit == Exit::Attention => {
                 print_stderr(failure.message);
                 summary.unfinished.push(vm);
             }
-            Err(_) if to_release.contains(&vm) && is_released_meanwhile(layout, vm) => {
+            Err(_) if to_release.contains(&vm) && is_released(vm) => {
                 summary.unmanaged += 1;
             }
             Err(failure) => {
@@ -359,12 +401,6 @@ fn restore_khugepaged(layout: &Layout, format: OutputFormat) -> bool {
     restored.is_ok()
 }
 
-/// Whether `vm` needs no release any more. An earlier release can end while this command runs, and the agent then refuses another.
-fn is_released_meanwhile(layout: &Layout, vm: VmId) -> bool {
-    let guests = block_on(offline::managed_or_changed(layout));
-    matches!(guests, Ok(Ok(guests)) if guests.iter().all(|(other, ..)| *other != vm))
-}
-
 /// Requests the release of a VM from the agent of the VM's node.
 fn request_remote_release(
     vm: VmId,
@@ -376,7 +412,7 @@ fn request_remote_release(
     let request: ReleaseRequested = if let Some(lock) = offline {
         block_on(offline::request_release(lock, layout, vm, kind, force))??
     } else {
-        let fields = fields(json!({ "vmid": vm }), force);
+        let fields = json!({ "vmid": vm, "force": force });
         agent::send_command(layout, Method::POST, "cluster/releases", fields)?
     };
     Ok(GuestResult::Requested {
@@ -392,6 +428,7 @@ fn release(
     args: &Args,
     offline: Option<&NodeLock>,
     layout: &Layout,
+    is_only_prepared: impl Fn() -> Result<bool, Failure>,
 ) -> Result<Progress, Failure> {
     let force = args.force;
     let reply = match offline {
@@ -402,11 +439,11 @@ fn release(
             layout,
             Method::POST,
             &path(kind, vm),
-            fields(json!({}), force),
+            json!({ "force": force }),
         ),
     };
     let mut reply = match reply {
-        Err(_) if args.undo_prepare && preparation::is_only_prepared(layout, vm)? => {
+        Err(_) if args.undo_prepare && is_only_prepared()? => {
             Reply::Done(Released::unchanged(vm, kind))
         }
         reply => reply?,
@@ -433,14 +470,6 @@ fn release(
          `vm-autoscale release {vm} --cancel` cancels the release",
         waiting.why
     )))
-}
-
-/// Adds `force` only if it is set: an agent that was not restarted since an upgrade refuses the field.
-fn fields(mut fields: Value, force: bool) -> Value {
-    if force {
-        fields["force"] = true.into();
-    }
-    fields
 }
 
 fn path(kind: GuestKind, vm: VmId) -> String {
@@ -477,52 +506,6 @@ fn cancel_many(args: &Args, layout: &Layout, format: OutputFormat) -> CommandRes
     text += &format!("{} cancelled.\n", counted(cancelled.len(), "release"));
     let shown = show(format, &cancelled, || text);
     Ok(if failures > 0 { Exit::Failed } else { shown })
-}
-
-/// The lines about one guest. They explain the end of the opt-in only if the guest `is_alone` in the output.
-fn text(released: &Released, is_alone: bool) -> String {
-    let mut text = format!(
-        "{} {} is no longer managed.\n",
-        released.kind, released.vmid
-    );
-    for command in &released.commands {
-        text += &format!("  ran: {command}\n");
-    }
-    if is_alone && let Some(line) = released.tags_line() {
-        text += &format!("  {line}\n");
-    }
-    if is_alone && released.listed {
-        text += &format!(
-            "  select.vms has the guest; it stays released until `vm-autoscale manage {}`\n",
-            released.vmid
-        );
-    }
-    if !released.prepared.is_empty() {
-        text += &format!("  stays as prepared: {}\n", released.prepared.join(", "));
-        if is_alone {
-            text += &format!(
-                "  `vm-autoscale prepare {} --undo` takes that back\n",
-                released.vmid
-            );
-        }
-    }
-    if let Some(undone) = &released.undone {
-        for (label, options) in [
-            ("gets back from before prepare", &undone.restored),
-            ("keeps what was changed after prepare", &undone.kept),
-        ] {
-            if !options.is_empty() {
-                text += &format!("  {label}: {}\n", options.join(", "));
-            }
-        }
-    }
-    for note in &released.notes {
-        text += &format!("  note {note}\n");
-    }
-    for warning in &released.attention {
-        text += &format!("  WARN {warning}\n");
-    }
-    text
 }
 
 #[cfg(test)]

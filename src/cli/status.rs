@@ -1,14 +1,14 @@
 //! `vm-autoscale status`: every managed VM on one screen.
 
 mod next_step;
+mod steps;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
 
 use anstyle::{AnsiColor, Style};
 
 use super::output::OutputFormat;
-use super::prepare::text::command_for_each;
 use super::table::{Cell, Table, terminal_width, width_of_terminal};
 use super::words::{self, Tone};
 use super::{
@@ -19,13 +19,14 @@ use crate::diagnose::{holds, inactivity_reason};
 use vm_autoscale_cluster::pause;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{NodeMemory, clock};
-use vm_autoscale_model::present::{counted, span};
+use vm_autoscale_model::present::{counted, how_to_begin, ranges, span};
 use vm_autoscale_model::{
     ChangeResult, GuestKind, MemoryCapacity, Mib, Moment, Outcome, Problem, Viewer, VmId,
 };
-use vm_autoscale_record::{ReducedCopy, State, VmState};
+use vm_autoscale_record::{State, VmState};
 
 pub(super) use next_step::unmet_need;
+pub(super) use steps::steps;
 
 /// From this number of columns on, the table has the methods, and reasons are whole sentences.
 const WIDE: usize = 180;
@@ -35,8 +36,6 @@ const MEDIUM: usize = 110;
 const WITHOUT_TERMINAL: usize = 100;
 /// The longest name in a table that is not wide.
 const NAME: usize = 16;
-
-const HOW_TO_BEGIN: &str = "No VM is managed. To add one: vm-autoscale manage VMID";
 
 /// The CPU and memory that each VM needed in the last day, as sparklines.
 type LastDay = BTreeMap<VmId, [String; 2]>;
@@ -196,14 +195,22 @@ fn guests_and_cpu(state: &State) -> String {
 pub(super) fn notices(state: &State, now: Moment) -> Vec<String> {
     let mut lines = warnings(state, now);
     if state.vms.is_empty() {
-        lines.push(HOW_TO_BEGIN.to_owned());
+        lines.push(nothing_managed());
     }
     lines
 }
 
+fn nothing_managed() -> String {
+    format!("No guest is managed. {}.", how_to_begin("VMID"))
+}
+
 /// The conditions that need attention, one line each.
 fn warnings(state: &State, now: Moment) -> Vec<String> {
-    let mut lines = agent_warnings(state, now);
+    [agent_warnings(state, now), problem_lines(state)].concat()
+}
+
+fn problem_lines(state: &State) -> Vec<String> {
+    let mut lines = Vec::new();
     for problem in &state.problems {
         match Problem::from(problem.what.clone()) {
             // The guest can be unmanaged, and then has no row.
@@ -237,10 +244,16 @@ pub(super) fn agent_warnings(state: &State, now: Moment) -> Vec<String> {
 /// The whole screen, for a terminal of `width` columns, with colours.
 fn screen(state: &State, now: Moment, width: usize, last_day: &LastDay) -> String {
     let warning = style(Tone::Waits);
-    let notices = warnings(state, now).into_iter();
-    let mut text: String = notices
-        .map(|notice| format!("{warning}{notice}{warning:#}\n"))
-        .collect();
+    // What holds the whole agent back comes before the steps for guests.
+    let mut notices = agent_warnings(state, now);
+    notices.extend(steps(state, |_| true));
+    notices.extend(problem_lines(state));
+    notices.extend(steps::unscaled(state));
+    notices.extend(state.vms.is_empty().then(nothing_managed));
+    let lines = notices
+        .iter()
+        .map(|notice| format!("{warning}{notice}{warning:#}\n"));
+    let mut text: String = lines.collect();
     text += &format!(
         "{}\nMemory: {}",
         guests_and_cpu(state),
@@ -259,52 +272,37 @@ fn screen(state: &State, now: Moment, width: usize, last_day: &LastDay) -> Strin
         let others = counted(state.vms.len() - own, "managed guest");
         text += &format!("On other nodes: {others}; see `vm-autoscale status --cluster`.\n");
     }
-    if state.vms.is_empty() {
-        text += &format!("{HOW_TO_BEGIN}\n");
-    }
-    for ReducedCopy { vmid, command } in &state.reduced_copies {
-        text += &format!(
-            "Guest {vmid} is a backup or a clone of a guest that the agent had shrunk, according to its notes. If so, restore its size:\n  {command}\n"
-        );
-    }
-    text += &range_hindrances(state);
-    text.extend(pending_sizes(state));
-    text.extend(own_guests(state).filter_map(|vm| {
-        Some(format!(
-            "{} {} {}.\n",
-            vm.kind,
-            vm.vmid,
-            vm.pending_below_need()?
-        ))
-    }));
-    text.extend(released(state));
     text
 }
 
-/// The lines about the ranges that guests cannot reach.
-fn range_hindrances(state: &State) -> String {
-    const MOST_LINES: usize = 8;
-    let mut lines = own_guests(state).flat_map(|vm| {
-        let hindrances = vm.ranges.iter().filter(|range| range.needs_attention);
-        hindrances.map(|range| format!("{} {}: {}\n", vm.kind, vm.vmid, range.text))
-    });
-    let text: String = lines.by_ref().take(MOST_LINES).collect();
-    match lines.count() {
-        0 => text,
-        more => format!("{text}`vm-autoscale doctor` shows {more} more.\n"),
-    }
-}
-
-/// The table of this node's guests, with its legend.
+/// The table of this node's guests, with its legend. Guests without a range share one line.
 fn guest_table(state: &State, now: Moment, width: usize, last_day: &LastDay) -> String {
-    let table = match width {
-        ..MEDIUM => narrow_table(state, now),
-        MEDIUM..WIDE => medium_table(state, now),
-        _ => wide_table(state, now, last_day),
-    };
-    let legend = "1/4 means: needs 1, has 4 (cores or GiB). More: vm-autoscale explain VMID";
-    let dim = Style::new().dimmed();
-    format!("\n{}\n{dim}{legend}{dim:#}\n", table.render(width))
+    let (mut plain, mut guests): (Vec<_>, Vec<_>) =
+        own_guests(state).partition(|vm| next_step::is_plain(state, vm, now));
+    // A row is no longer than the shared line.
+    if plain.len() == 1 {
+        guests = own_guests(state).collect();
+        plain.clear();
+    }
+    let mut text = String::from("\n");
+    if !guests.is_empty() {
+        let table = match width {
+            ..MEDIUM => narrow_table(state, &guests, now),
+            MEDIUM..WIDE => medium_table(state, &guests, now),
+            _ => wide_table(state, &guests, now, last_day),
+        };
+        let legend = "1/4 means: needs 1, has 4 (cores or GiB). More: vm-autoscale explain VMID";
+        let dim = Style::new().dimmed();
+        text += &format!("{}\n{dim}{legend}{dim:#}\n", table.render(width));
+    }
+    if !plain.is_empty() {
+        let plain = Vec::from_iter(plain.iter().map(|vm| vm.vmid));
+        text += &format!(
+            "Without a range, at their configured sizes: {}\n",
+            ranges(&plain)
+        );
+    }
+    text
 }
 
 /// The line about the memory with which guests can start.
@@ -326,39 +324,7 @@ fn free_for_starts(capacity: MemoryCapacity) -> String {
     line + "\n"
 }
 
-/// The guests that stay released although `select.vms` has them, and the command that scales them again.
-fn released(state: &State) -> Option<String> {
-    let vms = Vec::from_iter(state.released.iter().map(VmId::to_string)).join(" ");
-    (!vms.is_empty()).then(|| {
-        format!("Selected, but released and not scaled: {vms}\n  vm-autoscale manage {vms}\n")
-    })
-}
-
-/// The VMs, managed or not, whose sizes or methods change with their next power cycle, and the command for it.
-fn pending_sizes(state: &State) -> Option<String> {
-    const OPTIONS: [&str; 7] = [
-        "balloon", "cores", "hotplug", "memory", "numa", "sockets", "vcpus",
-    ];
-    let waits = |vm: &&VmState| {
-        vm.kind == GuestKind::Qemu
-            && vm
-                .pending
-                .iter()
-                .any(|option| OPTIONS.contains(&option.as_str()))
-    };
-    let managed = own_guests(state).filter(waits).map(|vm| &vm.vmid);
-    let vms = BTreeSet::from_iter(managed.chain(&state.power_cycles));
-    let vms = Vec::from_iter(vms.into_iter().copied());
-    (!vms.is_empty()).then(|| {
-        format!(
-            "New sizes wait for a power cycle (a crash applies them too): {}\n  {}\n",
-            Vec::from_iter(vms.iter().map(VmId::to_string)).join(" "),
-            command_for_each("qm reboot", &vms)
-        )
-    })
-}
-
-fn narrow_table(state: &State, now: Moment) -> Table {
+fn narrow_table(state: &State, guests: &[&VmState], now: Moment) -> Table {
     let mut table = Table::new(&[
         ("VMID", 12),
         ("NAME", NAME),
@@ -367,7 +333,7 @@ fn narrow_table(state: &State, now: Moment) -> Table {
         ("NEXT STEP", usize::MAX),
     ])
     .keep_last();
-    for vm in own_guests(state) {
+    for vm in guests {
         let (tone, next) = next_step::short(state, vm, now);
         table.row(vec![
             vm.kind.number(vm.vmid).into(),
@@ -394,7 +360,7 @@ fn shortened(name: &str, most: usize) -> String {
         .collect()
 }
 
-fn medium_table(state: &State, now: Moment) -> Table {
+fn medium_table(state: &State, guests: &[&VmState], now: Moment) -> Table {
     let mut table = Table::new(&[
         ("VMID", 12),
         ("NAME", NAME),
@@ -406,7 +372,7 @@ fn medium_table(state: &State, now: Moment) -> Table {
         ("NEXT STEP", usize::MAX),
     ])
     .keep_last();
-    for vm in own_guests(state) {
+    for vm in guests {
         let changed = newest(vm).map_or(Cell::from("-"), |done| {
             let ago = span(now.since(done.at));
             let text = match &done.outcome {
@@ -430,7 +396,7 @@ fn medium_table(state: &State, now: Moment) -> Table {
     table
 }
 
-fn wide_table(state: &State, now: Moment, last_day: &LastDay) -> Table {
+fn wide_table(state: &State, guests: &[&VmState], now: Moment, last_day: &LastDay) -> Table {
     // The table omits a column of width 0, so the rows need no special case.
     let day = if last_day.is_empty() {
         ("", 0)
@@ -452,7 +418,7 @@ fn wide_table(state: &State, now: Moment, last_day: &LastDay) -> Table {
         ("NEXT STEP", usize::MAX),
     ])
     .keep_last();
-    for vm in own_guests(state) {
+    for vm in guests {
         let mut cells: Vec<Cell> = vec![
             vm.kind.number(vm.vmid).into(),
             shortened(vm.name.as_str(), 24).into(),

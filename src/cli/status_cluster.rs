@@ -266,6 +266,7 @@ mod tests {
         for node in ["pve1", "pve2", "pve3"] {
             let mut report = AgentReport::new("1.0.0", clock::now(), "same".to_owned(), None);
             report.set_interval(Duration::from_secs(10));
+            report.managed = [101, 102, 111, 131].map(vm).into();
             reports(node, &mut report);
             let file = layout.pve().join(report_path(&node.parse().unwrap()));
             fs::write(file, report.encode().unwrap()).unwrap();

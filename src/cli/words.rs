@@ -1,10 +1,11 @@
 //! Texts and numbers that `status`, `top` and `explain` share.
 
 use std::borrow::Cow;
+pub(super) use vm_autoscale_model::present::ranges;
 
 pub(super) use vm_autoscale_model::present::Tone;
 use vm_autoscale_model::present::{CHANGE_IN_PROGRESS, outlook, span};
-use vm_autoscale_model::{Amount, GuestKind, Moment, NextShrink, Reading, Reason, VmId};
+use vm_autoscale_model::{Amount, GuestKind, Moment, NextShrink, Reading, Reason};
 use vm_autoscale_record::{ResourceState, VmState};
 
 /// A bare number: cores, or gibibytes.
@@ -120,14 +121,4 @@ pub(super) fn acts_when(vm: &VmState, state: &ResourceState, now: Moment) -> Str
     state
         .reason
         .acts_when(vm.kind, vm.vmid, state.resource, rule, now)
-}
-
-/// Ascending VMIDs as arguments of a command: `105 109-113`.
-pub(super) fn ranges(guests: &[VmId]) -> String {
-    let runs = guests.chunk_by(|a, b| a.get() + 1 == b.get());
-    let runs = runs.map(|run| match run {
-        [first, .., last] => format!("{first}-{last}"),
-        single => single.iter().map(VmId::to_string).collect(),
-    });
-    Vec::from_iter(runs).join(" ")
 }

@@ -122,6 +122,15 @@ impl Context {
         self.account.as_ref()?.last.borrow().1.clone().ok()
     }
 
+    /// An account that is good enough for a command that commits no memory.
+    pub(super) async fn recent_account(&self) -> Account {
+        if let Some(account) = self.last_account() {
+            return Ok(account);
+        }
+        let read = async || self.memory_account().await.1;
+        self.first_account.get_or_init(read).await.clone()
+    }
+
     /// The present account. Other commands of the daemon wait for theirs until the guard is dropped.
     pub(super) async fn memory_account(&self) -> (Option<OwnedMutexGuard<()>>, Account) {
         let Some(shared) = &self.account else {

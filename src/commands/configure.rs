@@ -66,7 +66,7 @@ fn configure(layout: &Layout, text: &str, digest: Option<&str>) -> Result<(), Ap
     let old = cluster::read_settings(&files).map_err(|e| unavailable(e.to_string()))?;
     let now = old.as_deref().map(text_digest);
     if now.as_deref() != digest {
-        let why = "the settings were changed since they were read: `digest` does not match";
+        let why = "somebody else has changed the settings since they were read";
         return Err(ApiProblem {
             data: Some(json!({ "digest": now })),
             ..ApiProblem::new(ProblemCode::Changed, why)

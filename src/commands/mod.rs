@@ -31,12 +31,14 @@ mod users;
 
 use std::sync::Arc;
 
+use tokio::sync::OnceCell;
 use vm_autoscale_act::Executor;
 use vm_autoscale_api::Request;
+use vm_autoscale_cluster::Mounted;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    Actor, Change, Command, EventKind, GuestKind, NodeName, Pause, Problem, Reading, Reason,
-    Settings, VmId,
+    Actor, Change, Command, EventKind, GuestKind, MemoryAccount, NodeName, Pause, Problem, Reading,
+    Reason, Settings, VmId,
 };
 use vm_autoscale_observe::Observer;
 use vm_autoscale_record::State;
@@ -115,12 +117,18 @@ fn start(daemon: &mut dyn Daemon, request: Request) {
 #[derive(Debug, Clone)]
 pub(crate) struct Context {
     pub(crate) layout: Layout,
+    pub(crate) files: Mounted,
     pub(crate) node: NodeName,
     pub(crate) settings: Arc<Settings>,
     pub(crate) executor: Executor,
     /// The daemon's account of the node's memory; `None` without the daemon.
     pub(crate) account: Option<Arc<SharedAccount>>,
+    /// Without the daemon, the account that all previews of this context share.
+    pub(crate) first_account: Arc<OnceCell<Result<MemoryAccount, String>>>,
 }
+
+/// The guests that a command works on at once. That keeps the slots for `qm` busy, and nothing waits long for one.
+pub(crate) const GUESTS_AT_ONCE: usize = 8;
 
 /// What commands need from the running daemon. No method blocks.
 pub(crate) trait Daemon: 'static {

@@ -4,12 +4,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures_util::{StreamExt, stream};
 use tokio::time::timeout;
 
 use super::records::{command_event, command_record};
 use super::release::{Place, StoredRelease, attempt, requests};
 use super::run::problem;
-use super::{Context, LockError, NodeLock, PrepareOrder, pause, prepare};
+use super::{Context, GUESTS_AT_ONCE, LockError, NodeLock, PrepareOrder, pause, prepare};
 use vm_autoscale_act::Executor;
 use vm_autoscale_api::{
     ApiProblem, CommandResult, Paused, Prepared, ProblemCode, ReleaseRequested, Released, Reply,
@@ -98,6 +99,8 @@ pub(super) fn context(layout: &Layout, settings: Settings) -> Result<Context, Of
     executor.record_in_notes(settings.record_in_notes);
     Ok(Context {
         layout: layout.clone(),
+        files: Mounted::new(layout.clone()),
+        first_account: Arc::default(),
         node,
         settings: Arc::new(settings),
         executor,
@@ -142,7 +145,11 @@ pub(crate) async fn release(
         Ok(Reply::Waiting(waiting)) => Ok(CommandResult::Waiting(waiting.clone())),
         Err(problem) => Err(problem.clone()),
     };
-    let order = Command::Release { vmid: vm, force };
+    let order = Command::Release {
+        vmid: vm,
+        force,
+        undo_prepare: false,
+    };
     record(layout, &context.node, Some(about), order, &answer);
     let mut released = released.map_err(|problem| OfflineError::Failed(problem.message))?;
     if let Reply::Done(released) = &mut released {
@@ -232,16 +239,23 @@ pub(crate) async fn request_release(
     ordered.map_err(|problem| OfflineError::Failed(problem.message))
 }
 
-/// The VMs of the cluster that are managed, or that have sizes from an agent, each with the node that has it. Copies
-/// come before their sources, because the data of the source prove the origin of a copy. Another node can select more
+/// A guest that is managed, or has sizes from an agent.
+#[derive(Debug, Clone)]
+pub(crate) struct ToRelease {
+    pub(crate) vm: VmId,
+    pub(crate) kind: GuestKind,
+    pub(crate) node: NodeName,
+    /// A copy must be released before its source, because the data of the source prove its origin.
+    pub(crate) is_copy: bool,
+}
+
+/// The VMs of the cluster that are managed, or that have sizes from an agent. Another node can select more
 /// guests than the settings of this one, so its report counts too.
 ///
 /// # Errors
 /// The settings, the shared data or the list of VMs cannot be read. Unreadable files of a single VM are no error: its
 /// configuration then counts as empty, and its shared data count as a change by an agent.
-pub(crate) async fn managed_or_changed(
-    layout: &Layout,
-) -> Result<Vec<(VmId, GuestKind, NodeName)>, String> {
+pub(crate) async fn managed_or_changed(layout: &Layout) -> Result<Vec<ToRelease>, String> {
     let (settings, _) = settings_for_release(layout).map_err(|e| e.to_string())?;
     let list = VmList::read(layout).map_err(|e| e.to_string())?;
     let datacenter = Datacenter::read_for(layout, &settings.select).map_err(|e| e.to_string())?;
@@ -256,7 +270,7 @@ pub(crate) async fn managed_or_changed(
             .get(node)
             .is_some_and(|report| report.managed.contains(&vm))
     };
-    let (mut copies, mut others) = (Vec::new(), Vec::new());
+    let mut guests = Vec::new();
     for (vm, guest) in list.valid_guests() {
         let (kind, node) = (guest.kind.unwrap_or_default(), &guest.node);
         let text = pmxcfs::read_vm_config(layout, node, vm).ok().flatten();
@@ -264,19 +278,21 @@ pub(crate) async fn managed_or_changed(
         let config = VmConfig::parse(&text);
         // Unreadable shared data also mean that an agent has changed the VM.
         let was_changed = !matches!(VmFacts::find(&files, node, vm, &text), Ok(None));
-        let has_only_notes = was_changed && matches!(VmFacts::read(&files, vm), Ok(None));
-        if has_only_notes {
-            copies.push((vm, kind, node.clone()));
-        } else if was_changed
+        let is_copy = was_changed && matches!(VmFacts::read(&files, vm), Ok(None));
+        if was_changed
             || reduced.contains_key(&vm)
             || is_reported(vm, node) && !config.template
             || settings.selection(&datacenter.candidate(vm, &config)) != Selection::No
         {
-            others.push((vm, kind, node.clone()));
+            guests.push(ToRelease {
+                vm,
+                kind,
+                node: node.clone(),
+                is_copy,
+            });
         }
     }
-    copies.extend(others);
-    Ok(copies)
+    Ok(guests)
 }
 
 /// The VMs of `node` whose balloon leaves them less than their configuration says, with that size. Only QEMU knows of reclaimed memory.
@@ -313,14 +329,20 @@ pub(crate) async fn still_reduced_vms(
     Ok(reduced)
 }
 
-/// The settings that `prepare` would make. This only reads data, so it needs no lock.
-pub(crate) async fn show_preparation(
+/// What `prepare` would do for each of `orders`.
+pub(crate) async fn show_preparations(
     layout: &Layout,
-    order: PrepareOrder,
-) -> Result<Prepared, OfflineError> {
+    orders: Vec<PrepareOrder>,
+) -> Result<Vec<Result<Prepared, String>>, OfflineError> {
     let settings = cluster::read_active_settings::<notify::Settings>(layout)?.settings;
-    let prepared = prepare::prepare(&context(layout, settings)?, order, true).await;
-    prepared.map_err(|problem| OfflineError::Failed(problem.message))
+    let mut context = context(layout, settings)?;
+    context.files = context.files.for_one_pass();
+    let previews = stream::iter(orders).map(|order| prepare::prepare(&context, order, true));
+    let previews = previews.buffered(GUESTS_AT_ONCE);
+    Ok(previews
+        .map(|preview| preview.map_err(|problem| problem.message))
+        .collect()
+        .await)
 }
 
 /// Makes the settings that [`show_preparation`] shows, or takes them back if this `is_undo`.

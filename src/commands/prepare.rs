@@ -88,8 +88,11 @@ pub(super) fn start_automatic(
             .not_known
             .iter()
             .map(|what| format!("It is unknown {what}."));
-        let price = (prepared.virtio_mem == Some(VirtioMemChange::Added))
-            .then(|| format!("With virtio-mem, {}.", VIRTIO_MEM_COSTS.join(". Also, ")));
+        let price = format!("With virtio-mem, {}.", VIRTIO_MEM_COSTS.join(". Also, "));
+        // Many VMs can get the device at once, and it has the same price in all.
+        let is_news = prepared.virtio_mem == Some(VirtioMemChange::Added)
+            && daemon.queue().ranges.logged.is_new(&price);
+        let price = is_news.then_some(price);
         let notes = Vec::from_iter(prepared.notes.iter().cloned().chain(unknown).chain(price));
         if !notes.is_empty() {
             tracing::info!(VMID = vm.get(), "VM {vm}: {}", notes.join(" "));

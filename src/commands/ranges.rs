@@ -12,9 +12,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::next_start::{is_free, state_of};
-use super::{Context, Daemon, assess, prepare, queue};
+use super::{Context, Daemon, GUESTS_AT_ONCE, assess, prepare, queue};
 use vm_autoscale_host::pools;
-use vm_autoscale_model::present::{overridden_by_manage, stays_released};
+use vm_autoscale_model::present::{self, overridden_by_manage, stays_released};
 use vm_autoscale_model::{
     CapabilityCause, ConfiguredOptions, FailedPlug, GuestKind, Hindrance, LastBoot, MemoryAccount,
     Mib, Power, Reason, Resource, ScalingRange, Selection, Settings, Snapshot, UserLimits, VmId,
@@ -41,12 +41,15 @@ pub(crate) struct Ranges {
     /// The settings of the last tick.
     settings: Option<Arc<Settings>>,
     is_running: bool,
-    is_preparing: bool,
+    /// The VMs whose preparation runs, each with whether it sets a memory ceiling.
+    preparing: BTreeMap<VmId, bool>,
+    /// The newly managed guests without a range. They share one line in the journal, after those of the other guests.
+    without_range: BTreeSet<VmId>,
     /// The guests whose section has no effect, as far as the journal has them.
     unused_sections: BTreeSet<VmId>,
     /// See [`State::released`].
     released: BTreeSet<VmId>,
-    failures: HourlyWarnings,
+    pub(super) logged: HourlyWarnings,
 }
 
 #[derive(Default)]
@@ -62,6 +65,7 @@ struct GuestRanges {
     /// The time since which a range is unknown, as that of the memory is during a boot, or depends on a boot that is not measured.
     unknown_since: Option<Instant>,
     due: Option<Due>,
+    sets_ceiling: bool,
     /// Whether a repair is due, and whether it must doubt that the guest brings DIMMs online.
     repair: Option<bool>,
     failed: Option<Instant>,
@@ -166,10 +170,14 @@ pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
         if !is_free(daemon, vm.id) || matches!(vm.power, Power::Unknown(_)) {
             continue;
         }
-        // A preparation counts the ceilings of the other VMs, so it waits for the one before it.
+        // A ceiling counts those of the other VMs, so it waits for the one before it.
+        let awaits_ceiling = guest.sets_ceiling && ranges.preparing.values().any(|it| *it);
         let may_start = |due: &Due| {
             let (pause, has_turn) = match due {
-                Due::Preparation => (AGAIN_AFTER, !ranges.is_preparing),
+                Due::Preparation => (
+                    AGAIN_AFTER,
+                    ranges.preparing.len() < GUESTS_AT_ONCE && !awaits_ceiling,
+                ),
                 Due::Repair | Due::Correction => {
                     (CORRECT_AGAIN_AFTER, to_start.len() < CORRECTIONS_AT_A_TIME)
                 }
@@ -183,7 +191,9 @@ pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
             .into_iter()
             .chain(guest.repair.map(|_| Due::Repair));
         if let Some(due) = due.find(may_start) {
-            ranges.is_preparing |= due == Due::Preparation;
+            if due == Due::Preparation {
+                ranges.preparing.insert(vm.id, guest.sets_ceiling);
+            }
             to_start.push((vm.id, due, guest.repair == Some(true)));
             continue;
         }
@@ -199,6 +209,9 @@ pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
         }
     }
     ranges.is_running |= !to_assess.is_empty();
+    if !ranges.is_running && ranges.preparing.is_empty() {
+        log_without_range(std::mem::take(&mut ranges.without_range));
+    }
     daemon.queue().ranges = ranges;
     for (vm, due, doubts_dimms) in to_start {
         start(daemon, vm, due, doubts_dimms);
@@ -208,23 +221,27 @@ pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
     }
 
     let Context {
-        layout,
+        files,
         node,
         settings,
         ..
     } = context;
+    let files = files.for_one_pass();
     // Other parts report the files and the settings that cannot be used.
     let assess = move |(vm, readings)| {
         let account = || account.clone().ok_or_else(String::new);
         Some((
             vm,
-            assess(&layout, &node, &settings, vm, readings, account).ok()?,
+            assess(&files, &node, &settings, vm, readings, account).ok()?,
         ))
     };
     let work = pools::RANGES.run(move || Vec::from_iter(to_assess.into_iter().filter_map(assess)));
     queue::spawn(daemon, work, |daemon, found| {
         daemon.queue().ranges.is_running = false;
-        for (vm, assessment) in found.unwrap_or_default() {
+        let mut found = found.unwrap_or_default();
+        // What the admin must do comes first.
+        found.sort_by_key(|(_, it)| !it.reach.ranges.iter().any(|range| range.needs_attention));
+        for (vm, assessment) in found {
             accept(daemon, vm, assessment);
         }
     });
@@ -278,14 +295,14 @@ fn start(daemon: &mut dyn Daemon, vm: VmId, due: Due, doubts_dimms: bool) {
     let command = Prepare::automatic(vm, due, doubts_dimms);
     prepare::start_automatic(daemon, vm, command, move |daemon, failure| {
         let ranges = &mut daemon.queue().ranges;
-        ranges.is_preparing &= due != Due::Preparation;
+        ranges.preparing.remove(&vm);
         if let Some(guest) = ranges.guests.get_mut(&vm) {
             (guest.due, guest.repair) = (None, None);
             guest.failed = failure.as_ref().map(|_| Instant::now());
         }
         if let Some(why) = failure
             && ranges
-                .failures
+                .logged
                 .is_new(&format!("{vm} {}", without_numbers(&why)))
         {
             let failed = match due {
@@ -313,6 +330,7 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
     let is_new_correction =
         guest.due.is_none() && guest.failed.is_none() && assessment.due() == Some(Due::Correction);
     guest.due = assessment.due();
+    guest.sets_ceiling = assessment.sets_ceiling();
     let mut ranges = assessment.reach.ranges;
     if facts.leaves_vcpus_offline {
         ranges
@@ -331,6 +349,9 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
         .unknown_since
         .is_some_and(|since| now < since + AGAIN_AFTER);
 
+    let is_plain = ranges.iter().all(ScalingRange::is_plain);
+    let is_new_and_plain =
+        is_plain && runs && !waits && !guest.is_from_start && guest.logged.is_empty();
     let mut news = Vec::new();
     for range in &ranges {
         // A power cycle is not worth a line, a preparation has its own, and offline vCPUs are logged as a problem.
@@ -352,7 +373,9 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
         };
         let is_news = match guest.logged.insert(range.resource, line.clone()) {
             Some(logged) => logged != line,
-            None => !guest.is_from_start || range.needs_attention || range.max > range.size,
+            None => {
+                !guest.is_from_start && !is_plain || range.needs_attention || range.max > range.size
+            }
         };
         news.extend(is_news.then_some(range));
     }
@@ -362,8 +385,20 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
     });
     guest.again = guest.again.filter(|_| has_hindrance || waits);
     guest.ranges = ranges.into();
+    if is_new_and_plain {
+        daemon.queue().ranges.without_range.insert(vm);
+    }
     // An edit can be squeezing the guest.
     daemon.queue().needs_decision |= is_new_correction;
+}
+
+fn log_without_range(vms: BTreeSet<VmId>) {
+    if !vms.is_empty() {
+        let vms = present::ranges(&Vec::from_iter(vms));
+        tracing::info!(
+            "managed without a range, so at their configured sizes: {vms}; `cpu.max` or `memory.max` lets a guest grow"
+        );
+    }
 }
 
 /// Writes `ranges` to the journal, in one line if both have the same level.

@@ -6,7 +6,6 @@ use super::account::Commitment;
 use super::{Context, next_start};
 use vm_autoscale_api::{ApiProblem, ProblemCode};
 use vm_autoscale_cluster::{Denied, Mounted, OwnedConfig, may_fail_over};
-use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
 use vm_autoscale_model::present::detail;
 use vm_autoscale_model::{
@@ -97,11 +96,8 @@ async fn next_plan<C: GuestCommand + Send + 'static>(
             Err(Refusal::Needs(Needed::Container)) => {
                 readings.container = Some(ContainerReadings::read(layout, vm, config).await);
             }
-            Err(Refusal::Needs(Needed::Memory))
-                if !command.commits_memory()
-                    && let Some(account) = context.last_account() =>
-            {
-                readings.memory = Some(Ok(account));
+            Err(Refusal::Needs(Needed::Memory)) if !command.commits_memory() => {
+                readings.memory = Some(context.recent_account().await);
             }
             Err(Refusal::Needs(Needed::Memory)) => {
                 let account;
@@ -120,25 +116,24 @@ pub(super) async fn with_inputs<T: Send + 'static>(
     readings: CommandReadings,
     work: impl FnOnce(&Inputs<'_, Mounted>) -> T + Send + 'static,
 ) -> Result<(OwnedConfig, T), Refusal> {
-    let (layout, node) = (context.layout.clone(), context.node.clone());
+    let (files, node) = (context.files.clone(), context.node.clone());
     let settings = Arc::clone(&context.settings);
-    let read =
-        pools::PLANS.run(move || read_inputs(&layout, &node, &settings, vm, &readings, work));
+    let read = pools::PLANS.run(move || read_inputs(&files, &node, &settings, vm, &readings, work));
     read.await
         .map_err(|why| Refusal::Unavailable(format!("cannot read /etc/pve: {why}")))?
 }
 
 /// The blocking part of [`with_inputs`].
 fn read_inputs<T>(
-    layout: &Layout,
+    files: &Mounted,
     node: &NodeName,
     settings: &Settings,
     vm: VmId,
     readings: &CommandReadings,
     work: impl FnOnce(&Inputs<'_, Mounted>) -> T,
 ) -> Result<(OwnedConfig, T), Refusal> {
-    let files = Mounted::new(layout.clone());
-    let guest = OwnedConfig::read(&files, node, vm).map_err(|why| match why {
+    let layout = files.layout();
+    let guest = OwnedConfig::read(files, node, vm).map_err(|why| match why {
         Denied::State(OutcomeCause::LeftNode(_)) => {
             Refusal::Conflict(format!("guest {vm} has no configuration on node {node}"))
         }
@@ -148,11 +143,11 @@ fn read_inputs<T>(
     let datacenter = Datacenter::read_for(layout, &settings.select)
         .map(|it| it.with_sizes(tagged_sizes(layout, tagged.as_slice())));
     let result = work(&Inputs {
-        files: &files,
+        files,
         guest: &guest,
         settings,
         datacenter: datacenter.map_err(|why| why.to_string()),
-        places: start_nodes(layout, may_fail_over(&files, vm)),
+        places: start_nodes(layout, may_fail_over(files, vm)),
         readings,
     });
     Ok((guest, result))
@@ -161,7 +156,7 @@ fn read_inputs<T>(
 /// Assesses the guest `vm` with its stored limits. A container needs no `readings`, and only a ceiling needs the `account`.
 /// Blocks.
 pub(crate) fn assess(
-    layout: &Layout,
+    files: &Mounted,
     node: &NodeName,
     settings: &Settings,
     vm: VmId,
@@ -174,11 +169,11 @@ pub(crate) fn assess(
     };
     let assess =
         |inputs: &Inputs<'_, Mounted>| Assessment::new(inputs, PrepareOrder::for_limits(vm));
-    match read_inputs(layout, node, settings, vm, &readings, assess)?.1 {
+    match read_inputs(files, node, settings, vm, &readings, assess)?.1 {
         Err(Refusal::Needs(Needed::Memory)) => readings.memory = Some(account()),
         assessed => return assessed,
     }
-    read_inputs(layout, node, settings, vm, &readings, assess)?.1
+    read_inputs(files, node, settings, vm, &readings, assess)?.1
 }
 
 /// The answer of the API to a command for `vm` that has ended with `refusal`.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::agent::Agent;
 use crate::commands::{Activity, Context, Daemon, Queue, Reread, Users};
+use vm_autoscale_cluster::Mounted;
 use vm_autoscale_model::{Change, EventKind, Pause, Problem, VmId};
 use vm_autoscale_observe::Observer;
 use vm_autoscale_record::State;
@@ -23,6 +24,8 @@ impl Daemon for Agent {
 
     fn context(&self) -> Context {
         Context {
+            files: Mounted::new(self.process.layout.clone()),
+            first_account: Arc::default(),
             layout: self.process.layout.clone(),
             node: self.process.node.clone(),
             settings: Arc::clone(&self.config.settings),

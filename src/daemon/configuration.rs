@@ -14,6 +14,7 @@ use crate::commands::Reread;
 use vm_autoscale_cluster::{self as cluster, FilesError, Mounted, SharedSettings};
 use vm_autoscale_host::Job;
 use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::present::CONFIG_FILE;
 use vm_autoscale_model::present::detail;
 use vm_autoscale_model::{Hook, Pause, Settings};
 use vm_autoscale_notify as notify;
@@ -143,6 +144,9 @@ impl Configuration {
             Ok(active) => {
                 for warning in &active.loaded.warnings {
                     tracing::warn!("{warning}");
+                }
+                if let Some(first) = active.loaded.overridden.first() {
+                    tracing::info!("{CONFIG_FILE}:{first}");
                 }
                 self.settings = Arc::new(active.loaded.settings);
                 self.digest = cluster::digest(&self.settings);

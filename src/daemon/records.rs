@@ -17,6 +17,7 @@ use vm_autoscale_history::{self as history, Recorder};
 use vm_autoscale_host::file::unless_missing;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{clock, notify_systemd};
+use vm_autoscale_model::present::how_to_begin;
 use vm_autoscale_model::present::{counted, detail, outdated_shared_files};
 use vm_autoscale_model::{
     Boundary, ChangeResult, Event, EventKind, Figures, GuestKind, HeldByHand, Moment, NodeName,
@@ -120,8 +121,8 @@ impl Records {
             self.record_event(None, EventKind::ConfigRejected { why });
         }
         let next = match managed {
-            0 => "no VM is managed; opt one in: `vm-autoscale manage VMID`",
-            _ => "`vm-autoscale status` shows the need and the next step of each VM",
+            0 => format!("no guest is managed. {}", how_to_begin("VMID")),
+            _ => "`vm-autoscale status` shows the need and the next step of each VM".to_owned(),
         };
         tracing::info!("node {}: {next}", self.node);
     }
@@ -400,6 +401,8 @@ impl Records {
                 };
                 vm.starved = Resource::ALL.into_iter().filter(is_starved).collect();
             }
+            state.starved_unmanaged = starved.into_iter().map(|(vm, _)| vm).collect();
+            state.starved_unmanaged.dedup();
         }
         state
     }

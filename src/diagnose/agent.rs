@@ -2,7 +2,7 @@
 
 use super::failed;
 use vm_autoscale_host::clock;
-use vm_autoscale_model::present::span;
+use vm_autoscale_model::present::{ranges, span};
 use vm_autoscale_model::{Finding, GuestKind, Moment, Problem, Resource, Subject, VmId};
 use vm_autoscale_pve::health::Check;
 use vm_autoscale_record::{State, VmState};
@@ -71,6 +71,14 @@ fn starved(state: &State, concerns: impl Fn(VmId) -> bool) -> Vec<Finding> {
     state.vms.iter().filter_map(finding).collect()
 }
 
+/// The line about the guests that are starved, and that the agent does not manage.
+pub(crate) fn starved_unmanaged(state: &State) -> Option<String> {
+    let vms = ranges(&state.starved_unmanaged);
+    (!vms.is_empty()).then(|| {
+        format!("Starved, and not managed: {vms}. `vm-autoscale report {vms}` shows what helps.")
+    })
+}
+
 /// Returns the checks of the agent with the problems that it reports, the conditions that hold it back (the pause and
 /// unfinished releases), and the VMs with problems. With `only`, the first two are limited to this VM.
 pub(super) fn check_agent(
@@ -121,7 +129,15 @@ pub(super) fn check_agent(
             "for"
         };
         let since = span(now.since(problem.since));
-        let why = &problem.why;
+        let why = match Problem::from(problem.what.clone()) {
+            // The report begins with the power cycle.
+            Problem::AtMax(vm, resource) | Problem::AtCeiling(vm, resource)
+                if waits_for_power_cycle(&state, vm, resource) =>
+            {
+                format!("needs more {resource} than it can get before its power cycle")
+            }
+            _ => problem.why.clone(),
+        };
         let about = match (problem.vm, Problem::from(problem.what.clone())) {
             (Some(vm), _) => Subject::guest(vm),
             (None, Problem::Quorum | Problem::Pause | Problem::History | Problem::PveApi) => {
@@ -133,4 +149,9 @@ pub(super) fn check_agent(
     }
     let troubled = state.problems.iter().filter_map(|problem| problem.vm);
     (checks, attention, troubled.collect())
+}
+
+fn waits_for_power_cycle(state: &State, vm: VmId, resource: Resource) -> bool {
+    let mut ranges = state.vm(vm).into_iter().flat_map(|vm| vm.ranges.iter());
+    ranges.any(|range| range.resource == resource && range.waits_for_power_cycle())
 }

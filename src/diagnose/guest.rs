@@ -34,6 +34,9 @@ pub(crate) struct VmFindings {
     pub(crate) faults: Vec<Finding>,
     /// The conditions that limit the agent, one sentence each.
     pub(crate) attention: Vec<Finding>,
+    /// The pending options and the ranges that wait for a power cycle, in one sentence.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) power_cycle: Option<Finding>,
     /// The requested and the reachable range of each resource.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) ranges: Vec<ScalingRange>,
@@ -57,6 +60,7 @@ impl VmFindings {
             found: None,
             faults: Vec::new(),
             attention: Vec::new(),
+            power_cycle: None,
             ranges: Vec::new(),
             gains: BTreeSet::new(),
             scaling: None,
@@ -66,7 +70,11 @@ impl VmFindings {
 
     /// Whether no check found anything about the VM.
     pub(crate) fn is_clean(&self) -> bool {
-        self.faults.is_empty() && self.attention.is_empty() && !self.has_problem
+        self.faults.is_empty() && self.warnings().next().is_none() && !self.has_problem
+    }
+
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = &Finding> {
+        self.power_cycle.iter().chain(&self.attention)
     }
 }
 
@@ -110,17 +118,10 @@ pub(crate) async fn guest_ranges(
     ) else {
         return Vec::new();
     };
-    examine(
-        layout,
-        &node,
-        settings,
-        &datacenter,
-        state,
-        &OnceLock::new(),
-        vm,
-    )
-    .await
-    .ranges
+    Examination::new(layout, &node, settings, &datacenter, state)
+        .examine(vm)
+        .await
+        .ranges
 }
 
 /// Lets the memory among `ranges` depend on the test of virtio-mem, which only the running agent makes. It has published `state`.
@@ -152,130 +153,163 @@ fn note_test_of_device(ranges: &mut [ScalingRange], state: Option<&VmState>, vm:
     }
 }
 
-/// Inspects `vm` with the settings that it has, or would have after an opt-in. The first guest that needs the `account` of the
-/// node reads it.
-pub(super) async fn examine(
-    layout: &Layout,
-    node: &NodeName,
-    settings: &Settings,
-    datacenter: &Datacenter,
-    state: Option<&State>,
-    account: &OnceLock<Result<MemoryAccount, String>>,
-    vm: VmId,
-) -> VmFindings {
-    let fallback = VmSettings::default();
-    let of_guest = |text: String| Finding::new(Subject::guest(vm), text);
-    // A VM with unusable settings is still examined, with the built-in ones.
-    let text = pmxcfs::read_vm_config(layout, node, vm).ok().flatten();
-    let config = text.as_deref().map(VmConfig::parse).unwrap_or_default();
-    let mut findings = VmFindings::new(vm, &config);
-    let candidate = datacenter.candidate(vm, &config);
-    let own = settings.after_opt_in(&candidate);
-    let own = own.unwrap_or_else(|why| {
-        findings.faults.push(of_guest(why));
-        Cow::Borrowed(&fallback)
-    });
-    // The agent reports shared data that cannot be read.
-    let files = Mounted::new(layout.clone());
-    let guest = OwnedConfig::read(&files, node, vm).ok();
-    let configured = guest
-        .as_ref()
-        .map_or_else(|| config.configured_options(), |guest| guest.configured);
-    let base = guest.as_ref().map_or(configured, |guest| {
-        guest.known_preparation(&files).percentage_base()
-    });
-    let limited = guest
-        .as_ref()
-        .and_then(|guest| guest.with_limits(&files, &own).ok());
-    let scaling = Scaling {
-        settings: limited
-            .as_ref()
-            .unwrap_or(&own)
-            .for_guest(&base)
-            .into_owned(),
-        configured,
-        node_memory: NodeMemory::read(&layout.proc())
-            .ok()
-            .map(|memory| memory.total),
-    };
+/// What the checks of all guests share.
+pub(super) struct Examination<'a> {
+    layout: &'a Layout,
+    node: &'a NodeName,
+    settings: &'a Settings,
+    datacenter: &'a Datacenter,
+    state: Option<&'a State>,
+    files: Mounted,
+    /// The first guest that needs the account of the node reads it.
+    account: OnceLock<Result<MemoryAccount, String>>,
+}
 
-    // A failed inspection is a finding about this VM and does not end the command.
-    let fails_over = cluster::may_fail_over(&files, vm);
-    let inspection = inspect_as_configured(
-        layout,
-        node,
-        vm,
-        &scaling.settings,
-        Some(configured),
-        fails_over,
-    );
-    let mut found = match inspection.await {
-        Ok(found) => found,
-        Err(why) => {
-            findings.faults.push(of_guest(why));
-            return findings;
+impl<'a> Examination<'a> {
+    pub(super) fn new(
+        layout: &'a Layout,
+        node: &'a NodeName,
+        settings: &'a Settings,
+        datacenter: &'a Datacenter,
+        state: Option<&'a State>,
+    ) -> Self {
+        let files = Mounted::new(layout.clone()).for_one_pass();
+        Self {
+            layout,
+            node,
+            settings,
+            datacenter,
+            state,
+            files,
+            account: OnceLock::new(),
         }
-    };
-    // Only the running agent sees a reboot inside the guest.
-    if let Some((readings, seen)) = found
-        .readings
-        .as_mut()
-        .zip(state.and_then(|state| state.vm(vm)))
-    {
-        let is_unknown =
-            |range: &ScalingRange| matches!(range.hindrance, Some(Hindrance::Unknown { .. }));
-        readings.may_be_booting |= seen.ranges.iter().any(is_unknown);
     }
-    let mut gains = Gain::of(&found);
-    let assessment = assess(layout, node, settings, vm, found.readings.clone(), || {
-        account
-            .get_or_init(|| account_without_daemon(layout, node, settings))
-            .clone()
-    });
-    let mut ranges = assessment.map(|it| it.reach.ranges).unwrap_or_default();
-    if state.is_some_and(|state| state.leaves_vcpus_offline(vm)) {
-        ranges
-            .iter_mut()
-            .for_each(|range| range.note_offline_vcpus(vm, found.config.is_windows()));
-    }
-    if config.virtio_mem.is_some() && found.running {
-        note_test_of_device(&mut ranges, state.and_then(|state| state.vm(vm)), vm);
-    }
-    if settings.exclusion(&candidate).is_some() {
-        gains.clear();
-        ranges.clear();
-    }
-    let needs_advice = found.advice.start == Start::NeedsRepair
-        || gains.iter().any(|gain| scaling.demands(gain.resource()));
-    let mut attention = warnings(&found, &scaling, &ranges, needs_advice);
-    attention.extend(settings.ignored_tag(&candidate).map(|why| why.to_string()));
-    attention.extend(state.and_then(|state| small_cache(state, vm)));
-    attention.extend(saved_state::warning(layout, &found).await);
-    attention.extend(state.and_then(|state| state.vm(vm)?.pending_below_need()));
-    let guest = GuestState {
-        // An unmanaged guest is examined only on request, and then gets the same checks.
-        is_managed: true,
-        runs: found.running,
-        doubts_dimms: scaling.settings.guest_agent == GuestAgentUse::Online,
-    };
-    // The checks of the node report a record that cannot be used.
-    if !reports_next_start(state, vm)
-        && let Ok(mut next) = Aftermath::read(&files, node, StartNode::read(layout), vm, guest)
-            .map(|it| it.next_start)
-    {
-        // The advice has its own sentence about a VM that does not start.
-        next.conflicts.retain(|it| {
-            found.advice.start == Start::Starts || !matches!(it, Conflict::NoStart(_))
+
+    /// Inspects `vm` with the settings that it has, or would have after an opt-in.
+    pub(super) async fn examine(&self, vm: VmId) -> VmFindings {
+        let Self {
+            layout,
+            node,
+            settings,
+            datacenter,
+            state,
+            ref files,
+            ref account,
+        } = *self;
+        let fallback = VmSettings::default();
+        let of_guest = |text: String| Finding::new(Subject::guest(vm), text);
+        // A VM with unusable settings is still examined, with the built-in ones.
+        let text = pmxcfs::read_vm_config(layout, node, vm).ok().flatten();
+        let config = text.as_deref().map(VmConfig::parse).unwrap_or_default();
+        let mut findings = VmFindings::new(vm, &config);
+        let candidate = datacenter.candidate(vm, &config);
+        let own = settings.after_opt_in(&candidate);
+        let own = own.unwrap_or_else(|why| {
+            findings.faults.push(of_guest(why));
+            Cow::Borrowed(&fallback)
         });
-        attention.extend(next.sentences(vm));
-    }
-    VmFindings {
-        attention: attention.into_iter().map(of_guest).collect(),
-        gains: if needs_advice { BTreeSet::new() } else { gains },
-        found: Some(found),
-        ranges,
-        scaling: Some(scaling),
-        ..findings
+        // The agent reports shared data that cannot be read.
+        let guest = OwnedConfig::read(files, node, vm).ok();
+        let configured = guest
+            .as_ref()
+            .map_or_else(|| config.configured_options(), |guest| guest.configured);
+        let base = guest.as_ref().map_or(configured, |guest| {
+            guest.known_preparation(files).percentage_base()
+        });
+        let limited = guest
+            .as_ref()
+            .and_then(|guest| guest.with_limits(files, &own).ok());
+        let scaling = Scaling {
+            settings: limited
+                .as_ref()
+                .unwrap_or(&own)
+                .for_guest(&base)
+                .into_owned(),
+            configured,
+            node_memory: NodeMemory::read(&layout.proc())
+                .ok()
+                .map(|memory| memory.total),
+        };
+
+        // A failed inspection is a finding about this VM and does not end the command.
+        let fails_over = cluster::may_fail_over(files, vm);
+        let inspection = inspect_as_configured(
+            layout,
+            node,
+            vm,
+            &scaling.settings,
+            Some(configured),
+            fails_over,
+        );
+        let mut found = match inspection.await {
+            Ok(found) => found,
+            Err(why) => {
+                findings.faults.push(of_guest(why));
+                return findings;
+            }
+        };
+        // Only the running agent sees a reboot inside the guest.
+        if let Some((readings, seen)) = found
+            .readings
+            .as_mut()
+            .zip(state.and_then(|state| state.vm(vm)))
+        {
+            let is_unknown =
+                |range: &ScalingRange| matches!(range.hindrance, Some(Hindrance::Unknown { .. }));
+            readings.may_be_booting |= seen.ranges.iter().any(is_unknown);
+        }
+        let mut gains = Gain::of(&found);
+        let assessment = assess(files, node, settings, vm, found.readings.clone(), || {
+            account
+                .get_or_init(|| account_without_daemon(layout, node, settings))
+                .clone()
+        });
+        let mut ranges = assessment.map(|it| it.reach.ranges).unwrap_or_default();
+        if state.is_some_and(|state| state.leaves_vcpus_offline(vm)) {
+            ranges
+                .iter_mut()
+                .for_each(|range| range.note_offline_vcpus(vm, found.config.is_windows()));
+        }
+        if config.virtio_mem.is_some() && found.running {
+            note_test_of_device(&mut ranges, state.and_then(|state| state.vm(vm)), vm);
+        }
+        if settings.exclusion(&candidate).is_some() {
+            gains.clear();
+            ranges.clear();
+        }
+        let needs_advice = found.advice.start == Start::NeedsRepair
+            || gains.iter().any(|gain| scaling.demands(gain.resource()));
+        let mut attention = warnings(&found, &scaling, &ranges, needs_advice);
+        attention.extend(settings.ignored_tag(&candidate).map(|why| why.to_string()));
+        attention.extend(state.and_then(|state| small_cache(state, vm)));
+        attention.extend(saved_state::warning(layout, &found).await);
+        attention.extend(state.and_then(|state| state.vm(vm)?.pending_below_need()));
+        let guest = GuestState {
+            // An unmanaged guest is examined only on request, and then gets the same checks.
+            is_managed: true,
+            runs: found.running,
+            doubts_dimms: scaling.settings.guest_agent == GuestAgentUse::Online,
+        };
+        // The checks of the node report a record that cannot be used.
+        if !reports_next_start(state, vm)
+            && let Ok(mut next) = Aftermath::read(files, node, StartNode::read(layout), vm, guest)
+                .map(|it| it.next_start)
+        {
+            // The advice has its own sentence about a VM that does not start.
+            next.conflicts.retain(|it| {
+                found.advice.start == Start::Starts || !matches!(it, Conflict::NoStart(_))
+            });
+            attention.extend(next.sentences(vm));
+        }
+        VmFindings {
+            attention: attention.into_iter().map(of_guest).collect(),
+            power_cycle: power_cycle(&found, &ranges).map(of_guest),
+            gains: if needs_advice { BTreeSet::new() } else { gains },
+            found: Some(found),
+            ranges,
+            scaling: Some(scaling),
+            ..findings
+        }
     }
 }
 
@@ -287,7 +321,7 @@ pub(super) fn reports_next_start(state: Option<&State>, vm: VmId) -> bool {
 /// The warning about a page cache of `vm` that is too small and does not grow. Without `memory.grow_for_cache`, such reads are ordinary work.
 fn small_cache(state: &State, vm: VmId) -> Option<String> {
     let cache = state.vm(vm)?.memory.small_cache?;
-    (cache.obstacle != CacheObstacle::Off).then(|| cache.sentence(vm))
+    (cache.obstacle != CacheObstacle::Off).then(|| cache.sentence())
 }
 
 /// The warning about a guest whose `options` are pending.
@@ -300,7 +334,20 @@ pub(super) fn pending_warning(vm: VmId, kind: GuestKind, options: &[String]) -> 
     )
 }
 
-/// The conditions on which somebody should act, one sentence each. `needs_advice` adds the command for the advised options.
+/// The warning about a guest that waits for a power cycle.
+fn power_cycle(found: &Inspection, ranges: &[ScalingRange]) -> Option<String> {
+    let waiting = ranges
+        .iter()
+        .filter(|it| it.needs_attention && it.waits_for_power_cycle());
+    match Vec::from_iter(waiting)[..] {
+        [cpu, memory] => Some(ScalingRange::joined(memory, cpu)),
+        [range] => Some(range.text.clone()),
+        _ if found.pending.is_empty() => None,
+        _ => Some(pending_warning(found.vmid, found.kind, &found.pending)),
+    }
+}
+
+/// The other conditions on which somebody should act, one sentence each. `needs_advice` adds the command for the advised options.
 fn warnings(
     found: &Inspection,
     scaling: &Scaling,
@@ -309,9 +356,11 @@ fn warnings(
 ) -> Vec<String> {
     let mut all = found.can.disagreements.clone();
     // The checks of the agent report offline vCPUs as a problem.
-    let hindrances = ranges
-        .iter()
-        .filter(|range| range.needs_attention && range.hindrance != Some(Hindrance::OfflineVcpus));
+    let hindrances = ranges.iter().filter(|range| {
+        range.needs_attention
+            && range.hindrance != Some(Hindrance::OfflineVcpus)
+            && !range.waits_for_power_cycle()
+    });
     all.extend(hindrances.clone().map(|range| range.text.clone()));
     let has_hindrance = |is_it: fn(&Hindrance) -> bool| {
         hindrances
@@ -319,11 +368,6 @@ fn warnings(
             .flat_map(|range| &range.hindrance)
             .any(is_it)
     };
-    if !found.pending.is_empty()
-        && !has_hindrance(|hindrance| matches!(hindrance, Hindrance::PowerCycle { .. }))
-    {
-        all.push(pending_warning(found.vmid, found.kind, &found.pending));
-    }
     let names_prepare = has_hindrance(|hindrance| {
         matches!(
             hindrance,

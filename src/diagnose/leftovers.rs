@@ -74,7 +74,11 @@ pub(super) async fn add(
                 warnings = aftermath.next_start.sentences(vm);
             }
             if aftermath.waits {
-                warnings.push(pending_warning(vm, config.kind(), &config.pending));
+                found.power_cycle = Some(of_guest(pending_warning(
+                    vm,
+                    config.kind(),
+                    &config.pending,
+                )));
             }
             found.attention.extend(warnings.into_iter().map(of_guest));
         }
@@ -177,7 +181,7 @@ fn merge(findings: &mut Vec<VmFindings>, new: VmFindings) {
     if let Some(found) = findings.iter_mut().find(|found| found.vmid == new.vmid) {
         found.faults.extend(new.faults);
         found.attention.extend(new.attention);
-    } else if !new.faults.is_empty() || !new.attention.is_empty() {
+    } else if !new.is_clean() {
         findings.push(new);
     }
 }

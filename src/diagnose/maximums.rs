@@ -9,12 +9,16 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::inactivity_reason;
+use crate::commands::GUESTS_AT_ONCE;
+use futures_util::{StreamExt, stream};
 use vm_autoscale_config::{Fault, Origin, Provenance, ValidConfig};
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{Amount, Cores, Moment, NodeName, Selection, VmId, VmName, VmSettings};
+use vm_autoscale_model::{
+    AmbiguousLimit, Amount, Cores, Moment, NodeName, Resource, Selection, VmId, VmName, VmSettings,
+};
 use vm_autoscale_observe::inspect;
-use vm_autoscale_pve::{CommandLimits, GuestResources, Pvesh, VmConfig, VmList, pmxcfs};
+use vm_autoscale_pve::{CommandLimits, Pvesh, VmConfig, VmList, pmxcfs};
 use vm_autoscale_record::State;
 
 /// The known needs of VMs.
@@ -26,6 +30,8 @@ struct VmWithMaximum {
     name: VmName,
     /// Each maximum, with the place that sets it.
     maximums: Vec<(Amount, Origin)>,
+    /// The agent leaves the memory alone with such a limit.
+    ambiguous: Option<AmbiguousLimit>,
 }
 
 /// A warning for each maximum that a VM of this node exceeds now. A VM that cannot be read or measured has none.
@@ -52,7 +58,16 @@ pub(crate) async fn exceeded_maximums<N>(
         };
         let maximums = maximums(vm, &own, &loaded.provenance, now);
         let name = config.name.clone();
-        (!maximums.is_empty()).then_some(VmWithMaximum { vm, name, maximums })
+        let ambiguous = AmbiguousLimit::of_memory(
+            [None, own.relative.bare_memory_max],
+            config.configured_options().most_memory(),
+        );
+        (!maximums.is_empty()).then_some(VmWithMaximum {
+            vm,
+            name,
+            maximums,
+            ambiguous,
+        })
     });
     let limited: Vec<VmWithMaximum> = limited.collect();
     let mut needs = measured_by_agent(state, now);
@@ -108,26 +123,23 @@ const MEASURE_WITHIN: Duration = Duration::from_secs(10);
 pub(crate) async fn measure(layout: &Layout, node: &NodeName, vms: &[VmId]) -> Needs {
     let pvesh = Pvesh::new(layout, CommandLimits::default());
     let guests = pvesh.cluster_resources().await.unwrap_or_default();
-    let mut needs = Needs::new();
-    let until = Instant::now() + MEASURE_WITHIN;
-    for &vm in vms {
-        if Instant::now() >= until {
-            break;
-        }
+    let running = guests.iter().filter(|guest| guest.status == "running");
+    let running = BTreeMap::from_iter(running.map(|guest| (guest.vmid, guest)));
+    let measure = async |vm: VmId| {
+        let cores = running.get(&vm).and_then(|guest| guest.cpu_used());
+        let cores = cores.map(Cores::from_f64).map(Amount::Cpu);
         // Proxmox VE lists a VM as running only some seconds after its start, so its memory is read in any case.
-        let listed = guests
-            .iter()
-            .find(|guest| guest.vmid == vm && guest.status == "running");
-        let cores = listed
-            .and_then(GuestResources::cpu_used)
-            .map(Cores::from_f64)
-            .map(Amount::Cpu);
         let found = inspect(layout, node, vm, &VmSettings::default(), false).await;
-        let memory = found.and_then(|found| found.need).ok();
-        let known = [cores, memory.map(Amount::Memory)].into_iter().flatten();
-        needs.insert(vm, known.collect());
-    }
-    needs
+        let memory = found.and_then(|found| found.need).ok().map(Amount::Memory);
+        (vm, cores.into_iter().chain(memory).collect())
+    };
+    let until = Instant::now() + MEASURE_WITHIN;
+    let in_time = vms.iter().copied().take_while(|_| Instant::now() < until);
+    stream::iter(in_time)
+        .map(measure)
+        .buffered(GUESTS_AT_ONCE)
+        .collect()
+        .await
 }
 
 impl VmWithMaximum {
@@ -136,10 +148,14 @@ impl VmWithMaximum {
         let maximums = self.maximums.iter();
         let warnings = maximums.filter_map(|(max, from)| {
             let resource = max.resource();
-            let need = needs.iter().find(|need| need.resource() == resource)?;
             let Origin::File { path, place } = from else {
                 return None;
             };
+            if let (Resource::Memory, Some(limit)) = (resource, self.ambiguous) {
+                let message = format!("VM {} ({}) keeps its memory: {}", self.vm, self.name, limit.sentence(resource));
+                return Some(Fault::new(*place, path, message, None));
+            }
+            let need = needs.iter().find(|need| need.resource() == resource)?;
             (need.value() > max.value()).then(|| {
                 let message = format!(
                     "VM {} ({}) needs {need}, and {}.max allows {max}: the VM shrinks to this maximum only as its need \

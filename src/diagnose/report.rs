@@ -1,13 +1,15 @@
 //! The report of `doctor`: the checks of the agent, of the node and of each guest.
 
+use futures_util::{StreamExt, stream};
 use serde::Serialize;
 
-use super::agent::check_agent;
+use super::agent::{check_agent, starved_unmanaged};
 use super::formats::unknown_formats;
-use super::guest::{VmFindings, examine, managed_vms};
+use super::guest::{Examination, VmFindings, managed_vms};
 use super::opt_in::{name_opt_in_hint, tag_opt_in_hint};
 use super::overcommit::{beyond_safe_limit, refilled_huge_pages, slow_zfs_cache};
 use super::{failed, failure, leftovers};
+use crate::commands::GUESTS_AT_ONCE;
 use vm_autoscale_cluster::{self as cluster, HaStatus, Mounted, SelectionDifferences};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_metrics::skipped_servers;
@@ -45,7 +47,7 @@ impl Summary {
         let clean = vms.iter().filter(|vm| vm.is_clean()).count();
         Self {
             pass: passed + clean,
-            warn: attention.len() + vms.iter().map(|vm| vm.attention.len()).sum::<usize>(),
+            warn: attention.len() + vms.iter().map(|vm| vm.warnings().count()).sum::<usize>(),
             fail: node.len() - passed + vms.iter().map(|vm| vm.faults.len()).sum::<usize>(),
         }
     }
@@ -95,6 +97,11 @@ impl DoctorReport {
         checks.extend(unread.into_iter().map(|why| failed(Subject::Unknown, why)));
         let mut notes = Vec::new();
         if only.is_none() {
+            let starved = state.as_ref().ok().and_then(|state| {
+                let guests = Subject::Guests(state.starved_unmanaged.iter().copied().collect());
+                Some(Finding::new(guests, starved_unmanaged(state)?))
+            });
+            notes.extend(starved);
             checks.extend(check_node(layout, node, &vms).await);
             attention.extend(overcommit.into_iter().flatten());
             attention.extend(crate::self_test::leftover_warnings(layout, node));
@@ -118,22 +125,10 @@ impl DoctorReport {
                 .filter_map(finding),
         );
         attention.extend(selected_only_here(layout, node, &settings, &vms));
-        let mut findings = Vec::new();
-        let account = std::sync::OnceLock::new();
-        for vm in &vms {
-            findings.push(
-                examine(
-                    layout,
-                    node,
-                    &settings,
-                    &datacenter,
-                    state.as_ref().ok(),
-                    &account,
-                    *vm,
-                )
-                .await,
-            );
-        }
+        let examination =
+            Examination::new(layout, node, &settings, &datacenter, state.as_ref().ok());
+        let examined = stream::iter(&vms).map(|vm| examination.examine(*vm));
+        let mut findings: Vec<_> = examined.buffered(GUESTS_AT_ONCE).collect().await;
         let vms = (managed.as_slice(), only);
         notes.extend(
             leftovers::add(
@@ -217,7 +212,7 @@ fn check_settings(
 ) {
     let of_node = |text: String| Finding::new(Subject::Node, text);
     if settings.metrics.pve_servers {
-        match pmxcfs::read_settled(layout, &layout.pve().join("status.cfg")) {
+        match pmxcfs::read_renamed(layout, &layout.pve().join("status.cfg")) {
             Ok(servers) => notes.extend(
                 skipped_servers(&servers.unwrap_or_default())
                     .into_iter()

@@ -19,9 +19,12 @@ use crate::client::DEADLINE;
 use crate::context::ServerContext;
 use crate::fields::NoFields;
 use crate::repeats::request_key;
+use crate::response::answered;
 use crate::response::{ApiResponse, ApiResult, data};
 use crate::route::{Elsewhere, Handler, Needs, Route};
 use crate::server::Sources;
+use crate::text::released::add_undo;
+use crate::{CallerRights, CommandResult};
 use crate::{fields, peers};
 use vm_autoscale_history::Guest;
 use vm_autoscale_host::clock;
@@ -105,12 +108,50 @@ impl Call {
         let rights = caller
             .rights_for(&shared.sources.access, route.spec.daemon_checks)
             .await?;
+        if let Command::Release {
+            undo_prepare: true, ..
+        } = command
+        {
+            return self.release_and_undo(command, actor, rights).await;
+        }
         match shared.submit_command(command, actor, rights, key).await {
             Err(problem) if problem.errors.contains_key("profile") => {
                 Err(self.with_profiles(problem).await?)
             }
             answer => answer,
         }
+    }
+
+    /// Runs the release `command`, and then the undo of `prepare` in a VM whose release has ended.
+    async fn release_and_undo(
+        &self,
+        command: Command,
+        by: Actor,
+        rights: CallerRights,
+    ) -> ApiResult {
+        let run = |command| {
+            self.shared
+                .run_command(command, by.clone(), rights.clone(), None)
+        };
+        let mut result = run(command).await?;
+        if let CommandResult::Released(released) = &mut result
+            && released.kind == GuestKind::Qemu
+        {
+            let undo = Command::Prepare {
+                vmid: released.vmid,
+                dry_run: false,
+                undo: true,
+                deflate_on_oom: false,
+                only_needed: false,
+            };
+            let undone = match run(undo).await {
+                Ok(CommandResult::Prepared(prepared)) => Ok(*prepared),
+                Ok(_) => Err("the agent is still working on it".to_owned()),
+                Err(problem) => Err(problem.message),
+            };
+            add_undo(released, undone);
+        }
+        answered(&result, false)
     }
 
     /// Checks the permission for `command`, and returns the name under which the command is recorded.

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use crate::allowances::Allowances;
 use crate::answer::{ApiProblem, CommandResult, ProblemCode, Waiting};
 use crate::caller::CallerRights;
-use crate::response::{ApiResult, LastBody, accepted, data, unavailable};
+use crate::response::{ApiResult, LastBody, answered, unavailable};
 use crate::routes::LastReport;
 use crate::server::{Request, Sources, StateFeed};
 use vm_autoscale_history::{Guest, HistoryError, LEDGER_FILE, Reader};
@@ -143,6 +143,21 @@ impl ServerContext {
         rights: CallerRights,
         key: Option<RequestKey>,
     ) -> ApiResult {
+        let is_dry_run = command.is_dry_run();
+        answered(
+            &self.run_command(command, by, rights, key).await?,
+            is_dry_run,
+        )
+    }
+
+    /// As [`Self::submit_command`], but returns the result itself.
+    pub(crate) async fn run_command(
+        &self,
+        command: Command,
+        by: Actor,
+        rights: CallerRights,
+        key: Option<RequestKey>,
+    ) -> Result<CommandResult, ApiProblem> {
         // The limit on commands and the bounded queue protect the daemon's loop from a flood.
         self.allowances.count_command(&by, command.vm())?;
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
@@ -162,13 +177,11 @@ impl ServerContext {
         let outcome = timeout(OUTCOME_WITHIN, outcome).await;
         self.ended_commands.fetch_add(1, Ordering::Relaxed);
         match outcome {
-            Ok(Ok(Ok(CommandResult::Waiting(waiting)))) => accepted(&waiting),
-            Ok(Ok(Ok(answer))) => data(&answer),
-            Ok(Ok(Err(problem))) => Err(problem),
+            Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(unavailable(
                 "the agent stopped before the command had ended",
             )),
-            Err(_) => accepted(&Waiting {
+            Err(_) => Ok(CommandResult::Waiting(Waiting {
                 id,
                 why: format!(
                     "the command has not ended within {} s",
@@ -176,7 +189,7 @@ impl ServerContext {
                 ),
                 next_try: None,
                 lacks: None,
-            }),
+            })),
         }
     }
 

@@ -20,6 +20,7 @@ mod route;
 mod router;
 mod routes;
 mod server;
+pub mod text;
 mod visible;
 
 pub use answer::{

@@ -6,8 +6,9 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::answer::{ApiProblem, Waiting};
-use crate::route::{CPU, Input, MEMORY, Needs, Output, Route};
+use crate::route::{CPU, Handler, Input, MEMORY, Needs, Output, Route};
 use crate::routes::ROUTES;
+use crate::text::Printout;
 use vm_autoscale_model::schema::{DEFINITIONS, Definitions};
 use vm_autoscale_model::{GuestKind, Moment, VmId};
 
@@ -41,7 +42,7 @@ pub fn description_with(printed: &str) -> serde_json::Result<Value> {
         "info": {
             "title": "vm-autoscale",
             "version": "1",
-            "description": "HTTP/1.1 on the unix socket /run/vm-autoscale/api.sock. Fields are only added within version 1.",
+            "description": "HTTP/1.1 on the unix socket /run/vm-autoscale/api.sock. The fields that the manual shows are stable; all others are diagnostic, and can change.",
         },
         "servers": [{ "url": "/api/v1" }],
         "paths": paths,
@@ -61,7 +62,7 @@ fn operation(route: &Route, own: &mut Definitions) -> Value {
         "description": permission(route.spec.needs),
         "parameters": parameters(route),
         "responses": {
-            "200": success(&route.output, own),
+            "200": success(route, own),
             "default": { "$ref": "#/components/responses/problem" },
         },
     });
@@ -116,8 +117,8 @@ fn parameters(route: &Route) -> Vec<Value> {
     all
 }
 
-fn success(output: &Output, own: &mut Definitions) -> Value {
-    let schema = match *output {
+fn success(route: &Route, own: &mut Definitions) -> Value {
+    let mut schema = match route.output {
         Output::Printed(name) => envelope(name),
         Output::PrintedAndMissing(name) => {
             let mut schema = envelope(name);
@@ -133,6 +134,10 @@ fn success(output: &Output, own: &mut Definitions) -> Value {
             return json!({ "description": "Success", "content": BTreeMap::from_iter(content) });
         }
     };
+    if matches!(route.handler, Handler::Command(_)) {
+        own.add::<Printout>("printout");
+        schema["properties"]["printout"] = reference("printout");
+    }
     response("Success", &schema)
 }
 

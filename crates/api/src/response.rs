@@ -11,7 +11,9 @@ use hyper::header::{CONTENT_TYPE, RETRY_AFTER, SET_COOKIE};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 
-use crate::answer::{ApiProblem, ProblemCode, Waiting};
+use crate::answer::{ApiProblem, CommandResult, ProblemCode};
+use crate::text::Printout;
+use serde_json::json;
 use vm_autoscale_model::lock;
 use vm_autoscale_record::State;
 
@@ -42,8 +44,17 @@ pub(crate) fn data(data: &impl Serialize) -> ApiResult {
     Ok(ApiResponse::Json(StatusCode::OK, encode(data)?))
 }
 
-pub(crate) fn accepted(waiting: &Waiting) -> ApiResult {
-    Ok(ApiResponse::Json(StatusCode::ACCEPTED, encode(waiting)?))
+/// The response to a command.
+pub(crate) fn answered(result: &CommandResult, is_dry_run: bool) -> ApiResult {
+    let status = match result {
+        CommandResult::Waiting(_) => StatusCode::ACCEPTED,
+        _ => StatusCode::OK,
+    };
+    let mut body = json!({ "data": result });
+    if let Some(printout) = Printout::of(result, is_dry_run) {
+        body["printout"] = json!(printout);
+    }
+    Ok(ApiResponse::Json(status, format!("{body}\n").into()))
 }
 
 /// The body of a successful response.

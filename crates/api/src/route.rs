@@ -18,7 +18,7 @@ use vm_autoscale_model::{Command, NodeName, Resource, VmId};
 
 pub(crate) const CPU: &str = "VM.Config.CPU";
 pub(crate) const MEMORY: &str = "VM.Config.Memory";
-/// The privileges for an opt-in together with `prepare`.
+/// The privileges for an opt-in together with `prepare`, and for the undo of both.
 const MANAGE_AND_PREPARE: &[&str] = &["VM.Config.Options", CPU, MEMORY, "VM.Config.HWType"];
 
 /// One method of one path.
@@ -270,6 +270,11 @@ impl Needs {
             Command::Manage {
                 vmid,
                 prepare: true,
+                ..
+            }
+            | Command::Release {
+                vmid,
+                undo_prepare: true,
                 ..
             } => return Right::on_vm(*vmid, MANAGE_AND_PREPARE),
             Command::Apply { resource, .. }

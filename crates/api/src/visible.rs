@@ -11,6 +11,7 @@ pub(crate) fn restrict_state(state: &mut State, viewer: &Viewer) {
         .releases
         .retain(|release| viewer.sees_guest(release.vmid));
     state.power_cycles.retain(|vm| viewer.sees_guest(*vm));
+    state.starved_unmanaged.retain(|vm| viewer.sees_guest(*vm));
     state.released.retain(|vm| viewer.sees_guest(*vm));
     state
         .reduced_copies

@@ -1,9 +1,9 @@
 //! Runs the backtests of several VMs in parallel.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use vm_autoscale_model::{Settings, lock};
+use vm_autoscale_host::map_in_parallel;
+use vm_autoscale_model::Settings;
 
 pub use super::history::History;
 use super::report::VmReport;
@@ -21,24 +21,4 @@ pub fn run(
         done(finished.fetch_add(1, Ordering::Relaxed) + 1);
         report
     })
-}
-
-/// The results of `work` for all `items`, in their order. Each core runs one thread, which takes the next free item.
-pub fn map_in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
-    let mut results: Vec<Option<R>> = items.iter().map(|_| None).collect();
-    let queue = Mutex::new(items.iter().zip(&mut results));
-    let next = || lock(&queue).next();
-    let worker = || {
-        while let Some((item, result)) = next() {
-            *result = Some(work(item));
-        }
-    };
-    let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    std::thread::scope(|scope| {
-        for _ in 1..threads.min(items.len()) {
-            scope.spawn(worker);
-        }
-        worker();
-    });
-    results.into_iter().flatten().collect()
 }

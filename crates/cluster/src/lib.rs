@@ -54,7 +54,7 @@ pub use notes::{
     Occasion, Rewrite, UnknownLine, is_only_record, restore_command_from_notes, unknown_line,
 };
 pub use overview::{NodeOverview, Overview, VmOverview};
-pub use owned_config::{OwnedConfig, rightsized};
+pub use owned_config::OwnedConfig;
 pub use preparation_records::damaged_records;
 pub use read_only::{DryRunChanges, ReadOnly};
 pub use release_requests::{

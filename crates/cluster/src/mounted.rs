@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use nix::errno::Errno;
 use nix::fcntl::AT_FDCWD;
@@ -21,7 +21,7 @@ use vm_autoscale_pve::{PmxcfsError, pmxcfs};
 pub struct Mounted {
     layout: Layout,
     /// See [`Mounted::for_one_pass`]: the guests that have a file in [`VMS`], if that can be listed.
-    listed: Option<OnceLock<Option<BTreeSet<VmId>>>>,
+    listed: Option<Arc<OnceLock<Option<BTreeSet<VmId>>>>>,
 }
 
 impl Mounted {
@@ -32,13 +32,17 @@ impl Mounted {
         }
     }
 
+    pub fn layout(&self) -> &Layout {
+        &self.layout
+    }
+
     /// The same files, for one pass over many guests. The wait for a missing file takes 18 ms, and most guests have no
     /// shared data. So the directory is listed once, and only the files in that list are waited for. A file that is
     /// being replaced is in the list with its temporary name.
     pub fn for_one_pass(&self) -> Self {
         Self {
             layout: self.layout.clone(),
-            listed: Some(OnceLock::new()),
+            listed: Some(Arc::default()),
         }
     }
 
@@ -133,7 +137,13 @@ impl SharedFiles for Mounted {
             pmxcfs::check_mounted(&self.layout)?;
             return Ok(text);
         }
-        Ok(pmxcfs::read_settled(&self.layout, &self.full_path(path))?)
+        // Only agents write these files. An editor can replace another one in any way.
+        let read = if path.starts_with(VMS) {
+            pmxcfs::read_renamed
+        } else {
+            pmxcfs::read_settled
+        };
+        Ok(read(&self.layout, &self.full_path(path))?)
     }
 
     fn list(&self, directory: &str) -> Result<Vec<String>, FilesError> {

@@ -7,7 +7,6 @@ use crate::files::{FilesError, SharedFiles, config_path, facts_path};
 use crate::notes::{baseline_in_notes, sentence, with_line};
 use crate::preparation_records::{read_record, write_record};
 use vm_autoscale_host::clock;
-use vm_autoscale_model::report::Rightsized;
 use vm_autoscale_model::{
     ConfiguredOptions, Moment, NodeName, OutcomeCause, SizeOption, UserLimits, UserSettings, VmId,
     VmSettings,
@@ -18,25 +17,6 @@ use vm_autoscale_preparation::{
 use vm_autoscale_pve::StartNode;
 use vm_autoscale_pve::config_file::ConfigLines;
 use vm_autoscale_pve::{VmConfig, read_notes};
-
-/// The changes of `rightsize` that can be undone in the guest `vm` of `node`. Does not wait for a missing file.
-pub fn rightsized(
-    files: &impl SharedFiles,
-    node: &NodeName,
-    vm: VmId,
-) -> Result<Option<Rightsized>, Denied> {
-    let record = read_record(files, vm)?;
-    if !record.may_have_rightsize() {
-        return Ok(None);
-    }
-    let text = read_config_text(files, node, vm)?;
-    let facts = match files.read(&facts_path(vm))? {
-        Some(_) => VmFacts::find(files, node, vm, &text)?,
-        None => None,
-    };
-    let guest = OwnedConfig::new(node, vm, text, facts);
-    Ok(guest.with_record(record).rightsized())
-}
 
 /// A guest's configuration, with its configured sizes.
 #[derive(Debug, Clone)]

@@ -36,6 +36,8 @@ pub struct ValidConfig<N> {
     pub notify: N,
     /// The warnings, in the order of the lines.
     pub warnings: Vec<Fault>,
+    /// The values of the cluster's file that the node's own file overrides.
+    pub overridden: Vec<Fault>,
     /// The origin of each value.
     pub provenance: Provenance,
     /// The text of the files, to show the lines of the warnings.
@@ -132,7 +134,9 @@ fn resolved<N: NotifySection>(texts: &[Text<'_>]) -> Result<ValidConfig<N>, Inva
         .iter()
         .map(|text| parse::tree(text.text, text.layer, &report));
     let root = trees.collect::<Option<Vec<_>>>();
-    let root = root.and_then(|trees| trees.into_iter().reduce(merge::merge_over::<N>));
+    let mut overridden = Vec::new();
+    let merge = |own, below| merge::merge_over::<N>(own, below, &mut overridden);
+    let root = root.and_then(|trees| trees.into_iter().reduce(merge));
     let resolved = root.map(|root| {
         let (file, notify) = super::file::read(Section::root(&root, &report));
         (resolve::settings(file, &report), notify)
@@ -144,6 +148,7 @@ fn resolved<N: NotifySection>(texts: &[Text<'_>]) -> Result<ValidConfig<N>, Inva
             settings,
             notify,
             warnings: found.warnings,
+            overridden,
             provenance: provenance.extended(shown),
             source: found.source,
         }),

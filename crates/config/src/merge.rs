@@ -1,31 +1,43 @@
 //! Merges two files: the file of the node overrides the file of the cluster, key by key.
 
+use super::fault::Fault;
 use super::load::NotifySection;
 use super::parse::{Entry, Node, Value};
 
 /// Merges `own` over `below`. Sections are merged. Values, lists, windows and the sections for which
-/// [`NotifySection::is_one_value`] is true are replaced as a whole.
-pub(super) fn merge_over<N: NotifySection>(own: Node, below: Node) -> Node {
-    merged(own, below, &[], &is_replaced_whole::<N>)
+/// [`NotifySection::is_one_value`] is true are replaced as a whole. Each replaced value gets a note in `overridden`.
+pub(super) fn merge_over<N: NotifySection>(
+    own: Node,
+    below: Node,
+    overridden: &mut Vec<Fault>,
+) -> Node {
+    merged::<N>(own, below, &[], overridden)
 }
 
-fn merged(
+fn merged<N: NotifySection>(
     own: Node,
     below: Node,
     path: &[&str],
-    is_replaced_whole: &dyn Fn(&[&str]) -> bool,
+    overridden: &mut Vec<Fault>,
 ) -> Node {
     // If all keys of a section are commented out, the section sets nothing.
+    if below.value == Value::Null {
+        return own;
+    }
     if own.value == Value::Null {
         return match below.value {
             Value::Map(_) => below,
             _ => own,
         };
     }
-    if is_replaced_whole(path) {
-        return own;
-    }
-    let (Value::Map(entries), Value::Map(mut rest)) = (own.value.clone(), below.value) else {
+    let (Value::Map(entries), Value::Map(mut rest), false) =
+        (own.value.clone(), below.value, is_replaced_whole::<N>(path))
+    else {
+        let message = format!(
+            "has no effect on this node, because line {} of its own file overrides it",
+            own.place.line
+        );
+        overridden.push(Fault::new(below.place, &path.join("."), message, None));
         return own;
     };
     let mut all: Vec<Entry> = Vec::with_capacity(entries.len() + rest.len());
@@ -33,7 +45,7 @@ fn merged(
         if let Some(at) = rest.iter().position(|below| below.key == entry.key) {
             let below = rest.remove(at);
             let path: Vec<&str> = path.iter().copied().chain([entry.key.as_str()]).collect();
-            entry.value = merged(entry.value, below.value, &path, is_replaced_whole);
+            entry.value = merged::<N>(entry.value, below.value, &path, overridden);
         }
         all.push(entry);
     }

@@ -12,6 +12,7 @@ pub mod khugepaged;
 mod memory;
 pub mod nodes;
 mod open_reads;
+mod parallel;
 pub mod paths;
 pub mod pools;
 mod pressure;
@@ -26,6 +27,7 @@ pub use file::ReadError;
 pub use job::Job;
 pub use memory::NodeMemory;
 pub use open_reads::{hanging_read, watch_reads};
+pub use parallel::{map_in_parallel, map_in_threads};
 pub use pressure::time_stalled;
 pub use replace::{
     LoadResult, OnDamage, WriteOptions, check_format, load, remove_stored, replace_file, save,

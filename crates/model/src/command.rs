@@ -161,6 +161,9 @@ pub enum Command {
         /// Also give back memory that the node does not have.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         force: bool,
+        /// Also undo the preparation. The API sends that as a second command.
+        #[serde(skip)]
+        undo_prepare: bool,
     },
     /// Cancel a release that is not finished.
     CancelRelease {

@@ -127,8 +127,8 @@ pub use plan::{
     ByHand, Change, FullNode, HeldByHand, MemoryCapacity, Migration, OpenWindow, Plan, Verdict,
 };
 pub use preparation::{
-    BeforePrepare, CEILING_PER_OVERHEAD, DeflateOnOom, GrowthRange, Prepared, TerraformLines,
-    Undone,
+    BeforePrepare, CEILING_PER_OVERHEAD, DEFLATION_ARGUMENT, DeflateOnOom, GrowthRange, Prepared,
+    TerraformLines, Undone,
 };
 pub use pressure::{MemoryActivity, PressureGauge, is_little_available};
 pub use problem::{Problem, ProblemEnd};

@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Cores, GuestKind, GuestReach, Mib, Setting, Span, Start, VirtioMemChange, VmId};
 
+/// The words in `args` that turn `deflate-on-oom` on.
+pub const DEFLATION_ARGUMENT: &str = "-global virtio-balloon-pci.deflate-on-oom=on";
+
 /// For this many MiB of its ceiling, Linux loses one MiB of available memory: it keeps 64 bytes and some tables for each
 /// page, and reserves a 256th in its lower zones.
 pub const CEILING_PER_OVERHEAD: u64 = 44;

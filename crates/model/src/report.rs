@@ -10,9 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::failover::{Failover, MoreGuests};
 use crate::{GuestKind, Mib, Moment, NodeName, Resource, VmId, VmName};
-pub use advice::{
-    HISTORY_FOR_LESS, NoAdvice, RIGHTSIZE_WATCHED, Resized, Rightsized, grow_command,
-};
+pub use advice::{GrowthStep, HISTORY_FOR_LESS, NoAdvice, RIGHTSIZE_WATCHED, Resized, Rightsized};
 pub use shortage::{MANY_CACHE_MISSES, PressureEvent, PressureKind, is_full};
 
 /// The needs of the guests of one or more nodes.
@@ -120,6 +118,9 @@ pub struct GuestNeed {
     /// Whether `select.exclude` or the tag `no-autoscale` excludes the guest. It then gets no verdict and no advice.
     #[serde(default)]
     pub excluded: bool,
+    /// Whether it has options that `prepare --undo` takes back.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub prepared: bool,
     /// The verdict about the whole guest.
     pub verdict: SizeVerdict,
     /// The CPU, in cores.

@@ -15,6 +15,9 @@ pub struct ScalingRange {
     pub min: f64,
     /// The highest maximum of the limits.
     pub max: f64,
+    /// Whether the admin has set a minimum or a maximum.
+    #[serde(default)]
+    pub is_set: bool,
     /// The smallest size that the agent can give.
     pub least: f64,
     /// The largest size that the agent can give; for a stopped guest, after its next start.
@@ -37,7 +40,6 @@ pub struct ScalingRange {
 /// The reason why a guest does not scale as its limits ask.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "code", rename_all = "snake_case")]
-#[schemars(rename = "Gap")]
 pub enum Hindrance {
     /// The VM lacks options that `prepare` sets.
     NotPrepared {
@@ -103,9 +105,7 @@ impl ScalingRange {
     /// Adds that the guest `vm` has ignored plugged vCPUs, which only the running agent knows. A pending power cycle can
     /// already be the remedy.
     pub fn note_offline_vcpus(&mut self, vm: VmId, is_windows: bool) {
-        if self.resource == Resource::Cpu
-            && !matches!(self.hindrance, Some(Hindrance::PowerCycle { .. }))
-        {
+        if self.resource == Resource::Cpu && !self.waits_for_power_cycle() {
             self.most = self.most.min(self.size);
             self.least = self.most;
             self.hindrance = Some(Hindrance::OfflineVcpus);

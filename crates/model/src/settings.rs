@@ -463,7 +463,7 @@ impl Settings {
             own.has_minimum() && self.profiles.get(&own.profile).map(ends) == Some(ends(own))
         });
         (!has_only_minimums).then(|| {
-            format!("has settings, but it is not managed, so they have no effect: add it to select.vms, or run `vm-autoscale manage {id}`")
+            format!("has settings, but it is not managed, so they have no effect: add {id} to select.vms")
         })
     }
 

@@ -173,6 +173,12 @@ impl Assessment {
             Automatic::Prepare(_) => Due::Preparation,
         })
     }
+
+    /// Whether a preparation gives the VM a memory ceiling, which depends on those of the other VMs.
+    pub fn sets_ceiling(&self) -> bool {
+        let memory = self.advised.ranges.get(&Resource::Memory);
+        memory.is_some_and(|range| range.method == Method::Balloon)
+    }
 }
 
 /// The hindrance of a guest with the settings `own` and the options `next`, if the node cannot back its maximum.

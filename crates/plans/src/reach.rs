@@ -241,6 +241,7 @@ impl Guest<'_> {
             size,
             min,
             max,
+            is_set: is_asked || self.own.minimum(resource, &self.next).is_some(),
             least: if self.shrinks(resource) {
                 min
             } else {

@@ -234,15 +234,6 @@ impl Record {
         }
         marked
     }
-
-    /// Whether the record can have a change of `rightsize`.
-    pub fn may_have_rightsize(&self) -> bool {
-        let mut editions = self
-            .histories
-            .values()
-            .flat_map(|history| &history.editions);
-        self.intent.is_some() || editions.any(|edition| edition.rightsize.is_some())
-    }
 }
 
 impl History {

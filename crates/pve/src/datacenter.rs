@@ -38,7 +38,7 @@ enum UserTags {
 impl Datacenter {
     /// Reads all files. If a file does not exist, the defaults of Proxmox VE apply. Blocks while /etc/pve blocks.
     pub fn read(layout: &Layout) -> Result<Self, PmxcfsError> {
-        let text = |path: &Path| pmxcfs::read_settled(layout, path).map(Option::unwrap_or_default);
+        let text = |path: &Path| pmxcfs::read_renamed(layout, path).map(Option::unwrap_or_default);
         let options = text(&layout.datacenter_config())?;
         let mut datacenter = Self {
             pools: pools(&text(&layout.user_config())?),

@@ -108,6 +108,26 @@ pub fn read_vm_config(
     read_if_exists(layout, read)
 }
 
+/// As [`read_settled`], for a file that is only ever replaced by a rename. It waits only if the directory shows such a rename: the file
+/// under a temporary name, or the earlier one hidden.
+pub fn read_renamed(layout: &Layout, path: &Path) -> Result<Option<String>, PmxcfsError> {
+    if let Some(text) = read(path)? {
+        return Ok(Some(text));
+    }
+    let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+    let is_trace = |entry: std::fs::DirEntry| {
+        let other = entry.file_name().into_encoded_bytes();
+        other.starts_with(name) || other.starts_with(b".fuse_hidden")
+    };
+    let entries = path
+        .parent()
+        .and_then(|directory| directory.read_dir().ok());
+    if entries.into_iter().flatten().flatten().any(is_trace) {
+        return read_settled(layout, path);
+    }
+    check_mounted(layout).map(|()| None)
+}
+
 /// Reads a file that other processes may replace; `None` if it stays missing. The function blocks for up to 20 ms, so
 /// async workers must not call it.
 pub fn read_settled(layout: &Layout, path: &Path) -> Result<Option<String>, PmxcfsError> {

@@ -298,11 +298,11 @@ mod tests {
             online: 1,
             ip: Some("192.0.2.2".to_owned()),
         };
-        let login = login(&Layout::new(root.path()), &"pve2".parse().unwrap(), &member);
+        let login = ssh_arguments(&Layout::new(root.path()), &"pve2".parse().unwrap(), &member);
         assert_eq!(
             login.unwrap().join(" "),
             "-e none -o BatchMode=yes -o ConnectTimeout=5 -o ServerAliveInterval=5 -o HostKeyAlias=pve2 \
-             root@192.0.2.2 /usr/bin/vm-autoscale"
+             root@192.0.2.2 /usr/bin/vm-autoscale __relayed"
         );
     }
 

@@ -48,6 +48,9 @@ pub struct State {
     /// The guests of this node, managed or not, with values of `prepare`, `rightsize` or an undo that wait for a power cycle.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub power_cycles: Vec<VmId>,
+    /// The guests of this node that are starved, and not managed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub starved_unmanaged: Vec<VmId>,
     /// The guests of this node that stay released although `select.vms` has them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub released: Vec<VmId>,
@@ -267,7 +270,7 @@ impl VmState {
     /// The step for which `resource` waits, if its range knows one. See [`ScalingRange::acts_when`].
     pub fn missing_step(&self, resource: Resource) -> Option<String> {
         let range = self.ranges.iter().find(|it| it.resource == resource)?;
-        let step = range.acts_when(&self.resource(resource).reason, self.vmid);
+        let step = range.acts_when(&self.resource(resource).reason);
         step.filter(|_| self.kind == GuestKind::Qemu)
     }
 
@@ -372,6 +375,7 @@ impl State {
             agent,
             releases: Vec::new(),
             power_cycles: Vec::new(),
+            starved_unmanaged: Vec::new(),
             released: Vec::new(),
             reduced_copies: Vec::new(),
             assessed: None,

@@ -79,6 +79,7 @@ pub struct ProblemTracker {
     noted: BTreeMap<Problem, String>,
     /// The number of programs that the kernel of each guest had killed at its last event, and the time of that event.
     killed: BTreeMap<VmId, (u64, Option<Moment>)>,
+    logged: crate::HourlyWarnings,
     host_kills: HostKills,
     container_kills: ContainerKills,
     /// The verdicts about the guests of this node, managed or not.
@@ -197,6 +198,13 @@ impl ProblemTracker {
             } else {
                 report_delay(&what)
             };
+            // A program can be killed long before this counts as a problem.
+            if let (Problem::UnconfirmedNeed(id), Some(guest)) = (&what, &vm)
+                && !self.problems.contains_key(&what)
+                && self.logged.is_new(&what.to_string())
+            {
+                tracing::info!(VMID = id.get(), "{guest}: {}", kind.sentence(guest.kind));
+            }
             let returned = self.ended.contains_key(&what);
             let problem = self
                 .problems

@@ -8,8 +8,9 @@ use super::judge::{Observed, Sizes};
 use super::node::NodeFacts;
 use super::past::Past;
 use super::resize::Resize;
+use vm_autoscale_model::present::{CONFIG_FILE, range_section};
 use vm_autoscale_model::report::{
-    GuestNeed, NextCommand, PressureEvent, ResourceNeed, SizeVerdict,
+    GrowthStep, GuestNeed, NextCommand, PressureEvent, ResourceNeed, SizeVerdict,
 };
 use vm_autoscale_model::{
     Candidate, ConfiguredOptions, Cores, GuestKind, Mib, Moment, NodeName, Power, Resource,
@@ -219,6 +220,7 @@ impl Assessor {
             tags: config.tags.clone(),
             managed,
             excluded,
+            prepared: self.facts.prepared.contains(&reading.guest.id),
             verdict: verdict(&cpu, &memory),
             cpu,
             memory,
@@ -344,7 +346,21 @@ fn next_commands(
         );
     }
     if let Some(command) = guest.grow_command().filter(|_| can_opt_in || guest.managed) {
-        offer(command, "Let the guest grow when it needs more");
+        let effect = match guest.growth_step() {
+            Some(GrowthStep::Range(maximums)) => {
+                let select = if guest.managed {
+                    String::new()
+                } else {
+                    format!("`select: {{vms: [{id}]}}` and ")
+                };
+                let section = range_section(guest.kind, id, &maximums);
+                format!(
+                    "To let the guest grow, add {select}`{section}` to {CONFIG_FILE}. Or, without the file"
+                )
+            }
+            _ => "Let the guest grow when it needs more".to_owned(),
+        };
+        offer(command, &effect);
     }
     if guest.cpu.advised.or(guest.memory.advised).is_some() {
         offer(rightsize_command(id), "Set the recommended size");

@@ -98,22 +98,11 @@ pub(crate) async fn from_readings(
         managed.clone(),
     );
     let all = Vec::from_iter(readings.iter().map(|reading| reading.guest.id));
-    let is_held = |guest: &&LocalGuest| {
-        guest
-            .config
-            .as_ref()
-            .is_ok_and(|config| config.shares == Some(0))
-    };
-    let held = readings
-        .iter()
-        .map(|reading| &reading.guest)
-        .filter(is_held);
-    let with_ceiling = Vec::from_iter(held.map(|guest| guest.id));
     let assessor = Assessor {
         at: sources.now,
         node: sources.node.clone(),
         facts: pools::NEEDS
-            .run(move || NodeFacts::read(&layout, &node, &all, &ids, &with_ceiling))
+            .run(move || NodeFacts::read(&layout, &node, &all, &ids))
             .await
             .unwrap_or_default(),
         settings,

@@ -3,10 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::read_datacenter;
-use vm_autoscale_cluster::{
-    FilesError, HaStatus, Mounted, OwnedConfig, SharedFiles, VmFacts, facts_path,
-    read_user_settings, rightsized,
-};
+use vm_autoscale_cluster::{FilesError, HaStatus, Mounted, OwnedConfig, read_user_settings};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{CpuTimes, NodeMemory};
 use vm_autoscale_model::report::Rightsized;
@@ -24,10 +21,11 @@ pub(crate) struct NodeFacts {
     pub(crate) fewest_cpus: Option<u32>,
     pub(crate) ha: Option<HaStatus>,
     pub(crate) datacenter: Datacenter,
-    /// The configured options of the managed guests that an agent has taken over.
+    /// The configured options of the guests that an agent has changed, also of a released one that has kept a size.
     pub(crate) baselines: BTreeMap<VmId, ConfiguredOptions>,
     /// See [`vm_autoscale_preparation::Preparation::overhead`].
     pub(crate) overheads: BTreeMap<VmId, Mib>,
+    pub(crate) prepared: BTreeSet<VmId>,
     pub(crate) rightsized: BTreeMap<VmId, Rightsized>,
     /// What `manage` and users have set for guests, or the reason why that is unknown.
     pub(crate) user_settings: BTreeMap<VmId, Result<UserSettings, FilesError>>,
@@ -36,30 +34,28 @@ pub(crate) struct NodeFacts {
 }
 
 impl NodeFacts {
-    /// Blocks. `with_ceiling` are the VMs that `prepare` can have given a higher `memory`.
+    /// Blocks.
     pub(crate) fn read(
         layout: &Layout,
         node: &NodeName,
         guests: &[VmId],
         managed: &BTreeSet<VmId>,
-        with_ceiling: &[VmId],
     ) -> Self {
-        let files = Mounted::new(layout.clone());
-        let baseline = |vm: &VmId| {
-            // `VmFacts::read` would wait for each missing file.
-            files.read(&facts_path(*vm)).ok()??;
-            Some((*vm, VmFacts::read(&files, *vm).ok()??.baseline.own))
-        };
-        let overhead = |vm: &VmId| {
-            Some((
-                *vm,
-                OwnedConfig::read(&files, node, *vm)
-                    .ok()?
-                    .known_preparation(&files)
-                    .overhead()?,
-            ))
-        };
-        let mark = |vm: &VmId| Some((*vm, rightsized(&files, node, *vm).ok()??));
+        let files = Mounted::new(layout.clone()).for_one_pass();
+        let mut baselines = BTreeMap::new();
+        let mut overheads = BTreeMap::new();
+        let mut prepared = BTreeSet::new();
+        let mut rightsized = BTreeMap::new();
+        for guest in guests
+            .iter()
+            .filter_map(|vm| OwnedConfig::read(&files, node, *vm).ok())
+        {
+            let (vm, preparation) = (guest.vm, guest.known_preparation(&files));
+            baselines.extend(guest.baseline.as_ref().map(|baseline| (vm, baseline.own)));
+            overheads.extend(preparation.overhead().map(|overhead| (vm, overhead)));
+            prepared.extend(preparation.is_prepared().then_some(vm));
+            rightsized.extend(preparation.rightsized().map(|change| (vm, change)));
+        }
         let cpus = CpuTimes::read(&layout.proc())
             .ok()
             .map(|times| times.cpus().floor());
@@ -79,9 +75,10 @@ impl NodeFacts {
             }),
             ha: HaStatus::read(&files).ok(),
             datacenter: read_datacenter(layout, guests).unwrap_or_default(),
-            baselines: guests.iter().filter_map(baseline).collect(),
-            overheads: with_ceiling.iter().filter_map(overhead).collect(),
-            rightsized: guests.iter().filter_map(mark).collect(),
+            baselines,
+            overheads,
+            prepared,
+            rightsized,
             user_settings: read_user_settings(&files, |vm| guests.contains(&vm))
                 .unwrap_or_else(|why| managed.iter().map(|vm| (*vm, Err(why.clone()))).collect()),
             destroyed: rrd::destroyed_guests(layout),

@@ -14,6 +14,7 @@ pub(super) fn restrict(report: &mut ConfigReport, settings: Option<&Settings>, v
     }
     // A fault quotes the file, so only its place remains.
     report.error = report.error.as_ref().map(|_| Viewer::HIDDEN.to_owned());
+    report.overridden.clear();
     for fault in report.faults.iter_mut().chain(&mut report.warnings) {
         fault.path.clear();
         fault.hint = None;

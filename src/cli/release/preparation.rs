@@ -5,6 +5,7 @@ use serde_json::json;
 
 use crate::cli::{Failure, agent, block_on, etc_pve};
 use crate::commands::{NodeLock, PrepareOrder, offline};
+use vm_autoscale_api::text::released::add_undo;
 use vm_autoscale_api::{Prepared, Released};
 use vm_autoscale_cluster::{Mounted, OwnedConfig};
 use vm_autoscale_host::paths::Layout;
@@ -39,30 +40,14 @@ pub(super) fn is_only_prepared(layout: &Layout, vm: VmId) -> Result<bool, Failur
     let node = vm_autoscale_pve::node_name(layout)?;
     let needs_release = block_on(offline::managed_or_changed(layout))??
         .iter()
-        .any(|(known, ..)| *known == vm);
+        .any(|guest| guest.vm == vm);
     Ok(!needs_release && prepared_vms(layout, &node)?.contains(&vm))
 }
 
 /// Undoes the preparation of the `released` VM, and adds the result.
 pub(super) fn undo(released: &mut Released, offline: Option<&NodeLock>, layout: &Layout) {
-    let vm = released.vmid;
-    match run(vm, offline, layout) {
-        Ok(prepared) => {
-            released.prepared.clear();
-            released.notes.clear();
-            if prepared.done && !prepared.pending.is_empty() {
-                released.notes.push(format!(
-                    "the VM runs with its prepared options until a power cycle: run `qm reboot {vm}`"
-                ));
-            }
-            released.attention.extend(prepared.warnings);
-            released.undone = prepared.undone;
-        }
-        Err(failure) => released.attention.push(format!(
-            "the preparation is not undone: {}",
-            failure.message
-        )),
-    }
+    let undo = run(released.vmid, offline, layout);
+    add_undo(released, undo.map_err(|failure| failure.message));
 }
 
 fn run(vm: VmId, offline: Option<&NodeLock>, layout: &Layout) -> Result<Prepared, Failure> {

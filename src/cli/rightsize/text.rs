@@ -1,14 +1,12 @@
 //! The text of `rightsize`: one table of the changes, the reasons for the guests that are left out, and the next step.
 
-use std::collections::BTreeMap;
-
 use super::{Args, RightsizedGuest, RightsizedGuests, gains_nothing};
-use crate::cli::prepare::text::power_cycle_due;
 use crate::cli::table::{Table, terminal_width};
-use crate::cli::words::{number, ranges};
-use vm_autoscale_model::present::counted;
+use crate::cli::words::number;
+use vm_autoscale_api::text::sizes;
+use vm_autoscale_model::present::{counted, power_cycle_due};
 use vm_autoscale_model::report::{GuestNeed, Resized};
-use vm_autoscale_model::{GuestKind, Mib, Resource, VmId};
+use vm_autoscale_model::{GuestKind, Mib, Resource};
 use vm_autoscale_report::words;
 
 /// `notes` are those of the report.
@@ -98,22 +96,9 @@ fn reason(resource: Resource, guest: &GuestNeed) -> String {
     }
 }
 
-/// The warnings and the reasons, each once with its guests.
 fn remarks(guests: &[RightsizedGuest], notes: &[String]) -> String {
-    let mut by_remark: BTreeMap<_, Vec<VmId>> = BTreeMap::new();
-    for RightsizedGuest { set, .. } in guests {
-        let left_out = set.left_out.iter();
-        let left_out = left_out.map(|it| (format!("Left out, {} of", it.resource), &it.why));
-        let warnings = set.warnings.iter();
-        for remark in left_out.chain(warnings.map(|it| ("Warning for".to_owned(), it))) {
-            by_remark.entry(remark).or_default().push(set.vmid);
-        }
-    }
-    let lines = by_remark.into_iter();
-    let lines = lines.map(|((label, why), ids)| format!("{label} {}: {why}.\n", ranges(&ids)));
-    lines
-        .chain(notes.iter().map(|note| format!("{note}\n")))
-        .collect()
+    let notes = notes.iter().map(|note| format!("{note}\n"));
+    sizes::remarks(guests.iter().map(|guest| &guest.set)) + &notes.collect::<String>()
 }
 
 fn summary(args: &Args, result: &RightsizedGuests, changed: &[&RightsizedGuest]) -> String {

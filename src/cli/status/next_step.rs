@@ -2,7 +2,7 @@
 
 use crate::cli::words::{self, Tone};
 use vm_autoscale_model::present::span;
-use vm_autoscale_model::{Amount, Moment, Problem, Reason, Resource};
+use vm_autoscale_model::{Amount, Moment, Problem, Reason, Resource, ScalingRange};
 use vm_autoscale_record::{ResourceState, State, VmState};
 
 /// The next step of `vm` in a few words, the more urgent resource first.
@@ -36,6 +36,22 @@ pub(super) fn short(state: &State, vm: &VmState, now: Moment) -> (Tone, String) 
         [(tone, first), (_, second)] => (*tone, format!("{first}; {second}")),
         [only, ..] => only.clone(),
     }
+}
+
+/// Whether `vm` has no range, and the agent has nothing to say about it.
+pub(super) fn is_plain(state: &State, vm: &VmState, now: Moment) -> bool {
+    let is_stopped = vm.cpu.reason == Reason::NotRunning;
+    let is_resized = |range: &ScalingRange| {
+        let has = vm.resource(range.resource).allocation.get();
+        has.is_some_and(|has| range.resource == Resource::Cpu && has.value() != range.size)
+    };
+    !vm.ranges.is_empty()
+        && vm
+            .ranges
+            .iter()
+            .all(|range| range.is_plain() && !is_resized(range))
+        && vm.configured_memory.is_none()
+        && (is_stopped || short(state, vm, now) == (Tone::Calm, at_rest(vm).to_owned()))
 }
 
 /// The next step of `vm` with the reason of each resource.

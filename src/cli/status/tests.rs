@@ -3,6 +3,7 @@ use std::time::Duration;
 use super::*;
 use crate::cli::fixture::{NOW, state};
 use vm_autoscale_model::{Missing, NextShrink, Outlook, Pause, Reason, Resource, VmName};
+use vm_autoscale_record::ReducedCopy;
 
 fn plain(state: &State, width: usize) -> String {
     anstream::adapter::strip_str(&screen(state, NOW, width, &LastDay::new())).to_string()
@@ -161,7 +162,7 @@ fn with_no_vm_it_says_how_to_begin() {
     let mut state = state();
     state.vms.clear();
     let text = plain(&state, 80);
-    assert!(text.contains("vm-autoscale manage VMID\n"), "{text}");
+    assert!(text.contains("`select: {vms: [VMID]}`"), "{text}");
 }
 
 #[test]
@@ -186,11 +187,12 @@ fn guests_that_wait_for_a_power_cycle_or_a_command_are_listed_also_without_a_man
         command: "qm set 301 --delete balloon".to_owned(),
     }];
     state.vms[0].pending = vec!["cores".to_owned()];
-    assert!(plain(&state, 80).contains("too): 101 301 302 303\n"));
+    assert!(plain(&state, 80).contains("for vm in 101 301 302 303; do qm reboot $vm; done"));
     state.vms.clear();
-    let text = plain(&state, 80);
+    let text = plain(&state, 200);
     assert!(
-        text.contains("too): 301 302 303\n") && text.contains("\n  qm set 301 --delete balloon\n"),
+        text.contains("for vm in 301 302 303; do")
+            && text.contains("`qm set 301 --delete balloon`"),
         "{text}"
     );
 }

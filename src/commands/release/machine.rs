@@ -543,7 +543,15 @@ impl<C> Transition<'_, C> {
 
     fn answer_request(&mut self, sender: Sender<C>, result: Result<CommandResult, ApiProblem>) {
         let (vmid, force) = (self.at.vm, self.is_forced);
-        self.answer(sender, Command::Release { vmid, force }, result);
+        self.answer(
+            sender,
+            Command::Release {
+                vmid,
+                force,
+                undo_prepare: false,
+            },
+            result,
+        );
     }
 
     fn answer_cancel(&mut self, sender: Sender<C>, result: Result<CommandResult, ApiProblem>) {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use vm_autoscale_api::{ApiProblem, ProblemCode};
 use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::present::CONFIG_FILE;
 use vm_autoscale_model::{
     Allow, AllowedLimits, Amount, Cores, GuestKind, LONGEST_HINT, Mib, Moment, NodeName, Reason,
     RequestedLimits, Resource, Span, VmId,
@@ -40,7 +41,7 @@ pub(super) fn check_here(vm: VmId, state: Option<&State>) -> Result<(), ApiProbl
 
 /// The state of `vm`, if the agent of this node manages it.
 fn managed(kind: GuestKind, vm: VmId, state: Option<&State>) -> Result<&VmState, ApiProblem> {
-    let why = format!("{kind} {vm} is not managed; opt it in: `vm-autoscale manage {vm}`");
+    let why = format!("{kind} {vm} is not managed; add it to select.vms in {CONFIG_FILE}");
     let state = state.ok_or_else(ApiProblem::no_state_yet)?;
     match state.vm(vm) {
         Some(known) if known.node == state.node => Ok(known),

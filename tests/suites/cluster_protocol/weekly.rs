@@ -169,11 +169,12 @@ fn a_silent_node_is_named_and_its_starved_guests_are_not_new_afterwards() {
     weeks.set_dead(1, true);
     weeks.set_dead(2, true);
     weeks.pass(WEEK - DAY - 2 * HOUR, HOUR);
-    // An agent of 0.2.0 writes its report, but no figures.
-    let old = AgentReport::new("0.2.0", weeks.now(), String::new(), None);
+    // An agent writes its report, but no figures.
+    let mut report = AgentReport::new("1.0.0", weeks.now(), String::new(), None);
+    report.set_interval(HOUR);
     let (world, node) = (&weeks.world, 0);
     let path = report_path(&"pve2".parse().unwrap());
-    (Handle { world, node }.replace(&path, &old.encode().unwrap())).unwrap();
+    (Handle { world, node }.replace(&path, &report.encode().unwrap())).unwrap();
     weeks.pass(DAY, HOUR);
     let missing = Vec::from_iter(weeks.sent[1].1.missing.iter().map(|it| it.why));
     assert_eq!(missing, [NoFigures::NotShared, NoFigures::NoAgent]);

@@ -187,11 +187,24 @@ struct ReleaseBody {
     /// Restore the configured memory even if the node has too little free. Needs Sys.Modify on /.
     #[serde(default)]
     force: bool,
+    /// Also revert the options that `prepare` has set, as `release --undo-prepare` does. Needs the privileges of `prepare`.
+    #[serde(default)]
+    undo_prepare: bool,
 }
 
-fn release(call: &Call, ReleaseBody { force }: ReleaseBody) -> Result<Command, ApiProblem> {
+fn release(
+    call: &Call,
+    ReleaseBody {
+        force,
+        undo_prepare,
+    }: ReleaseBody,
+) -> Result<Command, ApiProblem> {
     let vmid = call.vm()?;
-    Ok(Command::Release { vmid, force })
+    Ok(Command::Release {
+        vmid,
+        force,
+        undo_prepare,
+    })
 }
 
 fn cancel(call: &Call, _: NoFields) -> Result<Command, ApiProblem> {

@@ -3,9 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use super::{MethodOverrides, Sources, check_unique};
-use crate::run::{History, map_in_parallel};
+use crate::run::History;
 use crate::trace::{self, Options, Trace};
 use vm_autoscale_config::DEFAULT_PROFILE;
+use vm_autoscale_host::map_in_parallel;
 use vm_autoscale_model::{Settings, VmEntry, VmId, VmSettings, sanitize};
 
 /// Reads the traces in `files`. `profile` replaces the profile of each VM.

@@ -491,14 +491,10 @@ fn a_trace_may_have_1100_days_and_no_more() {
 #[test]
 fn a_file_that_is_too_large_is_refused_by_its_size() {
     let file = tempfile::NamedTempFile::new().unwrap();
-    // The file has only zeros, so reading it gives another error.
-    for (size, error) in [
-        (256 << 20, TraceError::NotText),
-        ((256 << 20) + 1, TraceError::FileTooLarge),
-    ] {
-        file.as_file().set_len(size).unwrap();
-        assert_eq!(contents(file.path()), Err(error));
-    }
+    file.as_file().set_len(256 << 20).unwrap();
+    assert_eq!(contents(file.path()).err(), None);
+    file.as_file().set_len((256 << 20) + 1).unwrap();
+    assert_eq!(contents(file.path()).err(), Some(TraceError::FileTooLarge));
 }
 
 #[test]

@@ -197,20 +197,6 @@ fn a_snapshot_or_a_backup_brings_values_of_the_agent_back() {
 }
 
 #[test]
-fn a_file_of_an_earlier_version_is_not_taken_for_edits() {
-    let old = r#"{"taken":1,"vcpus":2,"cpulimit":null,"memory":4096,"balloon":null,"shares":null}"#;
-    let mut baseline: Baseline = serde_json::from_str(old).unwrap();
-    let is = settings("vcpus: 6\n");
-    assert!(!baseline.is_settled(&is));
-    assert_eq!(baseline.edits(&is, false), []);
-    baseline.accept_configuration(&is, &[], NOW);
-    assert!(baseline.is_settled(&is));
-    assert_eq!(baseline.own.vcpus, Some(2));
-    let text = serde_json::to_string(&baseline).unwrap();
-    assert_eq!(serde_json::from_str::<Baseline>(&text).unwrap(), baseline);
-}
-
-#[test]
 fn a_change_that_only_waits_for_a_power_cycle_is_found() {
     let baseline = growing();
     let is = settings("vcpus: 2\n");

@@ -53,7 +53,7 @@ pub fn advice(event: &Event) -> String {
         }
         EventKind::Degraded { .. } => "`vm-autoscale doctor` shows what to repair.".to_owned(),
         EventKind::HostLimit { .. } => "move a VM to another node, shut down VMs that are not needed, or raise the limits \
-             under host: in /etc/vm-autoscale/config.yaml. `vm-autoscale status` shows the allocation of each VM."
+             under host: in the configuration file. `vm-autoscale status` shows the allocation of each VM."
             .to_owned(),
         EventKind::ConfigRejected { .. } => {
             "correct the file; `vm-autoscale check-config` shows every error with its line.".to_owned()

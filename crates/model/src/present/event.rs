@@ -498,6 +498,7 @@ mod tests {
         let text = record(pause, CommandOutcome::Done, "").to_string();
         assert_eq!(text, "pause by root@pam (storage maintenance)");
         let release = Command::Release {
+            undo_prepare: false,
             vmid: "101".parse().unwrap(),
             force: false,
         };

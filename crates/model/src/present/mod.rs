@@ -9,6 +9,7 @@ pub mod detail;
 mod event;
 mod failover;
 mod full_node;
+mod guests;
 mod next_change;
 mod outcome_cause;
 mod problem;
@@ -21,9 +22,13 @@ mod small_cache;
 mod text;
 mod vcpus;
 mod virtio_mem;
+mod way_to_a_range;
 
 pub use advice::advice;
 pub use full_node::resting_rule;
+pub use guests::{
+    command_for_each, guests_named, power_cycle_due, power_cycle_step, ranges, shared_texts,
+};
 pub use next_change::{CHANGE_IN_PROGRESS, outlook, sufficient_sizes};
 pub use problem::{
     blocked_change, failed_channel, failed_heartbeat, failed_program, kept_small,
@@ -37,3 +42,4 @@ pub use scaling_range::{overridden_by_manage, stays_released};
 pub use text::{counted, span};
 pub use vcpus::{ADD_UDEV_RULE, CPU_LIMIT_COSTS, cpu_limit_offer, offline_vcpus};
 pub use virtio_mem::VIRTIO_MEM_COSTS;
+pub use way_to_a_range::{CONFIG_FILE, how_to_begin, range_command, range_section};

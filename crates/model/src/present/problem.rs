@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::fmt::Display;
 
+use super::range_section;
 use super::reason::committed_suffix;
-use crate::report::{GuestNeed, grow_command};
+use crate::report::{GrowthStep, GuestNeed};
 use crate::{
     Amount, Argv, GuestKind, HostLimits, Method, MethodObstacle, Moment, NodeName, Reading, Reason,
     Resource, Verdict, VmId, VmName, command_line, sufficient_size,
@@ -191,7 +192,7 @@ pub fn starved_without_method(verdict: &Verdict, assessed: Option<&GuestNeed>) -
 }
 
 impl Verdict {
-    /// The command that lets a starved guest grow, in a sentence. It is that of `report`, if the guest is `assessed`.
+    /// The step that lets a starved guest grow, in a sentence. It is that of `report`, if the guest is `assessed`.
     pub fn way_to_grow(&self, assessed: Option<&GuestNeed>) -> String {
         let kind = assessed.map(|guest| guest.kind);
         let kind = kind.or(self.method.map(Method::guest)).unwrap_or_default();
@@ -220,8 +221,8 @@ impl Verdict {
             return format!("`vm-autoscale {command} {}` shows {shows}", self.vm);
         }
         let assessed = assessed.filter(|guest| guest.resource(self.resource).grow_to.is_some());
-        let command = assessed
-            .and_then(GuestNeed::grow_command)
+        let step = assessed
+            .and_then(GuestNeed::growth_step)
             .unwrap_or_else(|| {
                 let maximum = self.allocation.get().map(|has| sufficient_size(kind, has));
                 // A guest that is not at its maximum needs only the preparation.
@@ -229,15 +230,21 @@ impl Verdict {
                     Some(maximum) => size.value() > maximum,
                     None => need.is_some() || matches!(self.reason, Reason::AtMax { .. }),
                 };
-                let maximum = maximum.filter(is_higher);
-                grow_command(kind, self.vm, maximum.as_slice())
+                GrowthStep::Range(Vec::from_iter(maximum.filter(is_higher)))
             });
+        let step = match step {
+            GrowthStep::PowerCycle => format!("`qm reboot {}`", self.vm),
+            GrowthStep::Range(maximums) => format!(
+                "`{}` in the configuration file",
+                range_section(kind, self.vm, &maximums)
+            ),
+        };
         let cache = if need.is_some_and(|need| need.may_be_cache) {
             "; a cache in the guest, such as the ZFS ARC, fills any size, so limit that first"
         } else {
             ""
         };
-        format!("`{command}` lets it grow{cache}")
+        format!("{step} lets it grow{cache}")
     }
 }
 

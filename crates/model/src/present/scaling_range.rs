@@ -28,15 +28,12 @@ impl ScalingRange {
                 then,
                 is_prepare_set,
             } => {
-                let or_key = if *is_prepare_set {
-                    ""
+                let step = if *is_prepare_set {
+                    format!("Run {prepare}")
                 } else {
-                    " or set `prepare: true`"
+                    "Set `prepare: true` for it".to_owned()
                 };
-                format!(
-                    "{reach}. Run {prepare}{or_key}, then power-cycle the VM{}.",
-                    gain(*then)
-                )
+                format!("{reach}. {step}, then power-cycle the VM{}.", gain(*then))
             }
             Hindrance::PreparationDue => {
                 format!("{reach}. The running agent prepares the VM as soon as it may change it.")
@@ -82,7 +79,7 @@ impl ScalingRange {
                 has_vms_without_range,
             } => {
                 let step = if *has_vms_without_range {
-                    "Run `vm-autoscale manage --all --min-memory 50%`, so that the other VMs share their idle memory, or migrate a VM"
+                    "Select the other VMs and give them `memory: {min: 50%}`, so that they share their idle memory, or migrate a VM"
                 } else {
                     "Migrate a VM, give one a smaller size, or raise the limits under `host`"
                 };
@@ -114,7 +111,7 @@ impl ScalingRange {
 
     /// The end of the sentence "Acts when …" if the decision has this `reason`, and a step towards the range is missing. The
     /// decision does not know which of these steps are done.
-    pub fn acts_when(&self, reason: &Reason, vm: VmId) -> Option<String> {
+    pub fn acts_when(&self, reason: &Reason) -> Option<String> {
         let is_stuck = matches!(
             reason,
             Reason::AtCeiling { .. }
@@ -134,13 +131,25 @@ impl ScalingRange {
             Hindrance::PowerCycle { .. } => String::new(),
             Hindrance::PreparationDue => "the agent has prepared the VM, and ".to_owned(),
             Hindrance::NotPrepared { .. } | Hindrance::PreparationReverted => {
-                format!("you have run `vm-autoscale manage {vm} --prepare`, and ")
+                "the VM is prepared, and ".to_owned()
             }
             _ => return None,
         };
         Some(format!(
-            "{first}a power cycle (`qm reboot {vm}`) has applied the pending options"
+            "{first}a power cycle has applied the pending options"
         ))
+    }
+
+    /// Whether the limits let the guest have no other size than its configured one, unless the node is low on memory.
+    pub fn is_plain(&self) -> bool {
+        !self.is_set
+            && !self.needs_attention
+            && self.max <= self.size
+            && !(self.shrinks_always && self.least < self.size)
+    }
+
+    pub fn waits_for_power_cycle(&self) -> bool {
+        matches!(self.hindrance, Some(Hindrance::PowerCycle { .. }))
     }
 
     /// The lines of both resources as one. It names a power cycle only once.

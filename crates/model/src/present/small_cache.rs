@@ -1,10 +1,10 @@
 //! The sentence about a page cache that is too small.
 
-use crate::{CacheObstacle, SmallCache, VmId};
+use crate::{CacheObstacle, SmallCache};
 
 impl SmallCache {
-    /// What the guest `vm` reads, why it does not grow, and what the admin can do.
-    pub fn sentence(&self, vm: VmId) -> String {
+    /// What the guest reads, why it does not grow, and what the admin can do.
+    pub fn sentence(&self) -> String {
         let why = match self.obstacle {
             CacheObstacle::Off => {
                 "if it needs a larger cache, as a database can, set memory.grow_for_cache: true"
@@ -14,10 +14,7 @@ impl SmallCache {
                 "a billed guest gets no cache above its configured size; give it a larger size"
                     .to_owned()
             }
-            CacheObstacle::NoMaximum => format!(
-                "it grows for its cache only up to a maximum that you set, for example with `vm-autoscale manage {vm} \
-                 --max-memory 200% --prepare`"
-            ),
+            CacheObstacle::NoMaximum => "it grows for its cache only up to a maximum that you set; set memory.max, for example to 200%".to_owned(),
             CacheObstacle::AtMaximum => {
                 "it has its maximum; raise memory.max to give it a larger cache".to_owned()
             }

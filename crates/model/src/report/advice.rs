@@ -6,7 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{GuestNeed, ResourceNeed, SizeVerdict, is_full};
-use crate::{Amount, ConfiguredOptions, Cores, GuestKind, Mib, Moment, Resource, VmId};
+use crate::present::range_command;
+use crate::{Amount, ConfiguredOptions, Cores, GuestKind, Mib, Moment, Resource};
 
 /// The days of data that a smaller size needs. A day misses the peaks of the other days of the week.
 pub const HISTORY_FOR_LESS: Duration = Duration::from_secs(7 * 86_400);
@@ -126,8 +127,8 @@ impl GuestNeed {
         Resource::ALL.into_iter().filter_map(reversed).collect()
     }
 
-    /// The command that lets the guest grow to the `grow_to` of its resources; `None` if it has none.
-    pub fn grow_command(&self) -> Option<String> {
+    /// The step that lets the guest grow to the `grow_to` of its resources; `None` if it has none.
+    pub fn growth_step(&self) -> Option<GrowthStep> {
         self.cpu.grow_to.or(self.memory.grow_to)?;
         // A maximum that is high enough stays where it is set: a flag would override later edits of the file.
         let higher = |resource: Resource| {
@@ -144,27 +145,23 @@ impl GuestNeed {
             .into_iter()
             .filter(|need| need.grow_to.is_some());
         if maximums.is_empty() && wanting.all(|need| need.ceiling_is_pending) {
-            return Some(format!("qm reboot {}", self.vmid));
+            return Some(GrowthStep::PowerCycle);
         }
-        Some(grow_command(self.kind, self.vmid, &maximums))
+        Some(GrowthStep::Range(maximums))
+    }
+
+    /// That step as a command.
+    pub fn grow_command(&self) -> Option<String> {
+        Some(match self.growth_step()? {
+            GrowthStep::PowerCycle => format!("qm reboot {}", self.vmid),
+            GrowthStep::Range(maximums) => range_command(self.kind, self.vmid, &maximums),
+        })
     }
 }
-
-/// The command that lets a guest grow to `maximums`: `vm-autoscale manage 117 --max-cpu 4 --max-memory 6GiB --prepare`.
-pub fn grow_command(kind: GuestKind, vm: VmId, maximums: &[Amount]) -> String {
-    let flag = |maximum: &Amount| match *maximum {
-        Amount::Cpu(cores) => format!(" --max-cpu {}", cores.ceil()),
-        Amount::Memory(Mib(mib)) if mib.is_multiple_of(1024) => {
-            format!(" --max-memory {}GiB", mib / 1024)
-        }
-        Amount::Memory(Mib(mib)) => format!(" --max-memory {mib}MiB"),
-    };
-    let flags: String = maximums.iter().map(flag).collect();
-    // The memory of a container grows without a preparation.
-    let is_memory = |maximum: &Amount| maximum.resource() == Resource::Memory;
-    if kind == GuestKind::Lxc && maximums.iter().all(is_memory) {
-        format!("vm-autoscale manage {vm}{flags}")
-    } else {
-        format!("vm-autoscale manage {vm}{flags} --prepare")
-    }
+/// What a guest lacks to grow.
+#[derive(Debug, Clone, PartialEq)]
+pub enum GrowthStep {
+    PowerCycle,
+    /// A preparation, with these higher maximums.
+    Range(Vec<Amount>),
 }

@@ -370,7 +370,7 @@ mod tests {
         fs::remove_file(layout.members()).unwrap();
         mkfifo(&layout.members(), Mode::S_IRWXU).unwrap();
         let (meanwhile, _) = observer.read_files(&Settings::default()).await;
-        let is_waiting = !observer.files.is_idle();
+        let is_waiting = !observer.listing.is_idle();
         fs::write(layout.members(), &members).unwrap();
         assert_eq!(meanwhile.get(), Some(true), "{meanwhile:?}");
         assert!(is_waiting);

@@ -68,7 +68,7 @@ impl Node {
     }
 
     fn rightsized(&self) -> Option<Rightsized> {
-        vm_autoscale_cluster::rightsized(&self.files, &node(), vm()).unwrap()
+        self.guest().preparation(&self.files).unwrap().rightsized()
     }
 }
 

@@ -3,8 +3,7 @@
 
 use crate::VmConfig;
 
-/// The words for `args`.
-pub const ARGUMENT: &str = "-global virtio-balloon-pci.deflate-on-oom=on";
+pub use vm_autoscale_model::DEFLATION_ARGUMENT as ARGUMENT;
 
 /// The reason why a VM with `config` cannot get the argument, if there is one.
 pub fn obstacle(config: &VmConfig) -> Option<String> {

@@ -196,6 +196,7 @@ fn notices(text: &str) -> Vec<String> {
         let lower = line.to_lowercase();
         let rest = lower.strip_prefix("copyright").unwrap_or_default();
         rest.contains("(c)")
+            || rest.contains('©')
             || rest.contains(|c: char| c.is_ascii_digit())
             || rest.starts_with(" the ")
     });

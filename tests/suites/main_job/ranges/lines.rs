@@ -19,7 +19,7 @@ fn each_screen_and_the_journal_have_the_same_line() {
     for (id, line) in [
         (
             102,
-            "memory can reach 4 of the 8 GiB that you allow. Run `vm-autoscale manage 102 --prepare`",
+            "memory can reach 4 of the 8 GiB that you allow. Set `prepare: true` for it, then power-cycle the VM",
         ),
         (
             200,
@@ -224,11 +224,11 @@ fn advice_names_only_the_steps_that_are_missing() {
         });
     };
     let terraform = || run(&node, "prepare 101 --terraform").stdout;
-    acts_when("you have run `vm-autoscale manage 101 --prepare`, and a power cycle");
+    acts_when("the VM is prepared, and a power cycle");
     assert!(terraform().contains("order: `vm-autoscale prepare 101 --yes`, `qm reboot 101`"));
 
     run(&node, "manage 101 --prepare");
-    acts_when("a power cycle (`qm reboot 101`)");
+    acts_when("a power cycle has applied");
     assert!(
         run(&node, "explain 101")
             .stdout
