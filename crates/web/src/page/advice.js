@@ -36,7 +36,7 @@ export function RecommendedSize({guest}) {
     RESOURCES.filter(of).map((resource) => amount(UNITS[resource], of(resource))).join(', ');
   const pending = sizes((resource) => guest.rightsized?.[resource]?.pending && guest.rightsized[resource].to);
   const advised = sizes((resource) => guest[resource].advised);
-  const early = sizes((resource) => guest[resource].no_advice === 'too_early' && guest[resource].size);
+  const early = sizes((resource) => guest[resource].no_advice === 'too_early' && guest[resource].size !== guest[resource].has && guest[resource].size);
   const title = RESOURCES.flatMap((resource) => noAdvice(guest, resource) ?? []).map(sentence).join('\n');
   const from = guest.memory.holds_from;
   if (advised) return html`<strong title=${title}>${advised}</strong>${pending && html` <span class="tag pending" title=${pending}>pending</span>`}`;

@@ -5,15 +5,14 @@ import {html, useEffect, useLayoutEffect, useRef, useState} from './preact.js';
 import {Dialog} from './actions.js';
 import {counted} from './data.js';
 import {ask} from './live.js';
-import {Name, Notice, TextWithCommands, place, sentence} from './show.js';
-/** @import {Guest, Live} from './types.js' */
+import {Command, Name, Notice, TextWithCommands, place, sentence} from './show.js';
+/** @import {Guest, Live, Schemas} from './types.js' */
 /**
  * The state of one guest.
  * @typedef {object} Step
  * @property {'info' | 'good' | 'warn' | 'bad'} kind
- * @property {string} text
+ * @property {string} text One or more lines.
  * @property {string} [note]
- * @property {string} [details] Shown on request.
  * @property {() => Promise<Step>} [run] Exists if the preview has found something to do.
  * @property {() => Promise<Step>} [undo] Exists if that was done, and can be undone.
  */
@@ -45,12 +44,29 @@ export async function send(guest, command, body = {}, method = 'POST') {
   return ask(`${place(guest)}/${command}`, method, body);
 }
 
+/**
+ * What the agent has answered, in the words of the command line. The page has no words of its own for a preview or a result.
+ * @param {{printout?: Schemas['printout'], waits?: string}} answer @param {'info' | 'good'} kind The kind without a warning.
+ * @returns {Step}
+ */
+export function stepOf({printout, waits}, kind) {
+  if (!printout) return {kind: 'warn', text: `Not finished yet, the agent keeps trying: ${waits}`};
+  return {kind: printout.has_warning ? 'warn' : kind, text: printout.text};
+}
+
 const failed = (/** @type {Error} */ {message}) => /** @type {Step} */ ({kind: 'bad', text: sentence(message)});
 
+/** A line that is nothing but a command. */
+const COMMAND = /^(?:qm|pct|vm-autoscale) [^`]*$/;
+
 /** @param {{step?: Step}} props */
-const Text = ({step}) => html`<p><${TextWithCommands} text=${step?.text ?? '…'} /></p>
-  ${step?.note && html`<p class="soft"><${TextWithCommands} text=${step.note} /></p>`}
-  ${step?.details && html`<details class="soft"><summary>Settings and side effects</summary><${TextWithCommands} text=${step.details} /></details>`}`;
+function Text({step}) {
+  const lines = (step?.text ?? '…').split('\n').filter((line) => line.trim());
+  return html`${lines.map((line) => html`<p class=${line.startsWith(' ') ? 'indented' : ''}>
+      ${COMMAND.test(line.trim()) ? html`<${Command} line=${line.trim()} />` : html`<${TextWithCommands} text=${line.trim()} />`}
+    </p>`)}
+    ${step?.note && html`<p class="soft"><${TextWithCommands} text=${step.note} /></p>`}`;
+}
 
 /** @type {((order: Order) => void) | undefined} */
 let show;
@@ -77,6 +93,7 @@ function Batch({action, guests, live, onChange, onClose}) {
   const [steps, setSteps] = useState(/** @type {Record<number, (Step & {basis?: string}) | undefined>} */ ({}));
   const [inputs, setInputs] = useState(/** @type {Record<string, Input | undefined>} */ ({}));
   const [phase, setPhase] = useState(/** @type {'preview' | 'running' | 'done' | 'undoing' | 'undone'} */ ('preview'));
+  const [finished, setFinished] = useState(/** @type {number[]} */ ([]));
   const isOpen = useRef(true);
   useEffect(() => () => (isOpen.current = false), []);
   const fields = (/** @type {string | number} */ key) => ({
@@ -111,17 +128,18 @@ function Batch({action, guests, live, onChange, onClose}) {
       const step = await steps[vmid]?.[work]?.().catch(failed);
       setSteps((old) => ({...old, [vmid]: step}));
     }
+    setFinished(having(work).map(({vmid}) => vmid));
     setPhase(work === 'run' ? 'done' : 'undone');
     onChange();
   };
-  const count = (/** @type {string[]} */ ...kinds) => Object.values(steps).filter((step) => step && kinds.includes(step.kind)).length;
+  const count = (/** @type {string[]} */ ...kinds) => finished.filter((vmid) => kinds.includes(steps[vmid]?.kind ?? '')).length;
   const toCheck = count('warn', 'bad') ? `, ${count('warn', 'bad')} to check` : '';
   const status = {
     preview: unchecked.length ? `Checked ${guests.length - unchecked.length} of ${guests.length}…` : 'Nothing has changed yet.',
     running: `${having('run').length} to go…`,
-    done: `Finished: ${count('good')} done${toCheck}.`,
+    done: `Finished: ${count('good', 'warn')} done${toCheck}.`,
     undoing: `${having('undo').length} to go…`,
-    undone: `Finished: ${count('good')} undone${toCheck}.`,
+    undone: `Finished: ${count('good', 'warn')} undone${toCheck}.`,
   };
   const {Options, GuestOptions} = action;
   return html`<${Dialog} title=${action.title(counted(guests.filter(action.suits).length, 'guest'))} onClose=${onClose}>

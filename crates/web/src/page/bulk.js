@@ -2,14 +2,14 @@
 // The actions on one or more guests, and their buttons.
 
 import {html, useEffect, useState} from './preact.js';
-import {openBatch, send} from './batch.js';
+import {openBatch, send, stepOf} from './batch.js';
 import {Choice, Loading} from './controls.js';
-import {NAMES, RESOURCES, UNITS, configuredSize} from './data.js';
+import {configuredSize} from './data.js';
 import {ask} from './live.js';
 import {Failure, amount, sentence} from './show.js';
-import {GROW, SET_SIZE, UNDO_SIZE, isTight, release} from './sizing.js';
-/** @import {Action, Step} from './batch.js' */
-/** @import {FieldEvent, Guest, Schemas} from './types.js' */
+import {GROW, SET_SIZE, UNDO_SIZE, isTight, release, unprepare} from './sizing.js';
+/** @import {Action} from './batch.js' */
+/** @import {Answer, FieldEvent, Guest, Schemas} from './types.js' */
 
 /** The labels of the action `name`. It suits the guests for which the user has that right. @param {string} name @param {Action['suits']} suits */
 const plain = (name, suits) => ({
@@ -17,6 +17,11 @@ const plain = (name, suits) => ({
   title: (/** @type {string} */ guests) => `${sentence(name)} ${guests}`,
   suits: (/** @type {Guest} */ guest) => suits(guest) && Boolean(guest.may?.includes(name)),
 });
+
+const presentSize = (/** @type {Guest} */ {cpu, memory}) => `Has ${amount('cores', cpu.has)} and ${amount('MiB', memory.has)}`;
+
+/** Whether a container has kept memory at its release, which another release takes back. @param {Guest} guest */
+const hasKeptMemory = (guest) => guest.kind === 'lxc' && (guest.memory.has ?? 0) > (configuredSize(guest, 'memory') ?? Infinity);
 
 /** @type {Record<string, Action>} */
 const ACTIONS = {
@@ -32,47 +37,38 @@ const ACTIONS = {
       return profiles.length > 1 && html`<${Choice} label="Profile" value=${input.profile} options=${options} onChange=${(/** @type {string} */ profile) => set({profile})} />`;
     },
     preview(guest, {profile}) {
-      const {cpu, memory, freed_live_mib: freed} = guest;
-      const reclaimable = freed > 0 ? `; ballooning can reclaim about ${amount('MiB', freed)}` : '';
-      /** @returns {Promise<Step>} */
-      const run = async () => {
-        /** @type {Schemas['manage']} */
-        const done = await send(guest, 'manage', profile ? {profile} : {});
-        return {kind: 'good', text: `Managed with the profile ${done.profile}`};
-      };
-      return {kind: 'info', text: `Has ${amount('cores', cpu.has)} and ${amount('MiB', memory.has)}${reclaimable}`, run};
+      const reclaimable = guest.freed_live_mib > 0 ? `; ballooning can reclaim about ${amount('MiB', guest.freed_live_mib)}` : '';
+      const run = async () => stepOf(await send(guest, 'manage', profile ? {profile} : {}), 'good');
+      return {kind: 'info', text: presentSize(guest) + reclaimable, run};
     },
   },
   prepare: {
     ...plain('prepare', ({kind}) => kind === 'qemu'),
     effect: 'These settings let a VM change its size while it runs. Most of them apply after you shut the VM down and start it. No VM is restarted.',
     async preview(guest) {
-      /** @type {Schemas['prepare']} */
-      const {command, not_advised = [], not_known = []} = await send(guest, 'prepare', {dry_run: true});
-      const note = [...not_advised, ...not_known].map((why) => `${sentence(why)}.`).join(' ');
-      /** @returns {Promise<Step>} */
-      const run = async () => {
-        /** @type {Schemas['prepare']} */
-        const {done, pending} = await send(guest, 'prepare');
-        if (!done) return {kind: 'warn', text: 'Nothing was changed'};
-        return {kind: 'good', text: pending.length ? `Prepared. Waiting for a power cycle: ${pending.join(', ')}` : 'Prepared'};
-      };
-      return command ? {kind: 'info', text: `\`${command}\``, note, run} : {kind: 'info', text: 'Nothing to change.', note};
+      /** @type {Answer<'prepare'>} */
+      const plan = await send(guest, 'prepare', {dry_run: true});
+      const run = async () => stepOf(await send(guest, 'prepare'), 'good');
+      return {...stepOf(plan, 'info'), run: plan.printout?.has_changes ? run : undefined};
     },
   },
+  unprepare: {
+    button: (count) => (count ? `Undo ${count === 1 ? '1 preparation' : `${count} preparations`}` : 'Undo the preparation'),
+    title: (guests) => `Undo the preparation of ${guests}`,
+    effect: 'Each VM gets back the settings from before "Let it grow" or "Prepare", at its next power cycle. No VM is restarted.',
+    suits: ({prepared, managed, may}) => Boolean(prepared && !managed && may?.includes('prepare')),
+    preview: (guest) => ({kind: 'info', text: presentSize(guest), run: () => unprepare(guest)}),
+  },
   release: {
-    ...plain('release', ({managed}) => managed),
-    effect: "Each guest gets its configured size back, and the agent stops managing it.",
+    ...plain('release', (guest) => guest.managed || hasKeptMemory(guest)),
+    effect: 'The agent stops managing each guest, and restores its configured size. A guest keeps memory that it still needs.',
     Options: ({guests, input, set}) => guests.some(ACTIONS.prepare.suits) && html`<label class="option">
       <input type="checkbox" checked=${Boolean(input.unprepare)} onChange=${(/** @type {FieldEvent} */ e) => set({unprepare: e.currentTarget.checked ? 'yes' : ''})} />
       Also undo the settings of "Let it grow" and "Prepare"
     </label>`,
     preview(guest, input) {
-      const changes = RESOURCES.filter((name) => guest[name].configured !== guest[name].has).map(
-        (name) => `${NAMES[name]} ${amount(UNITS[name], guest[name].has)} → ${amount(UNITS[name], configuredSize(guest, name))}`,
-      );
       const run = () => release(guest, Boolean(input.unprepare) && ACTIONS.prepare.suits(guest));
-      return {kind: 'info', text: sentence(changes.join(', ') || 'keeps its size'), run};
+      return {kind: 'info', text: presentSize(guest), run};
     },
   },
 };

@@ -8,6 +8,7 @@ import {counted, useApi, useCluster, useRound} from './data.js';
 import {Failover} from './failover.js';
 import {Gain, figures, mib} from './gain.js';
 import {Guests} from './guests.js';
+import {Ranges} from './ranges.js';
 import {Failure, Notice, TextWithCommands, sentence} from './show.js';
 import {Verdicts} from './verdicts.js';
 /** @import {Schemas, View} from './types.js' */
@@ -15,10 +16,12 @@ import {Verdicts} from './verdicts.js';
 
 /** @param {View} view */
 export function Cluster({live, session}) {
-  const agents = useApi('cluster', 'cluster', `${useRound(60000)} ${live.news}`);
-  const {cluster, nodes, problem} = useCluster({live, session});
   // The agent has this answer at once, and renews it more often than the page loads the overviews.
   const failover = useApi('failover', session.in_cluster ? 'cluster/failover' : undefined, useRound(10000)).data;
+  const offline = (failover?.nodes ?? []).filter(({online}) => !online).map(({node}) => node);
+  const agents = useApi('cluster', 'cluster', `${useRound(60000)} ${live.news} ${offline}`);
+  const {cluster, nodes: answered, problem} = useCluster({live, session}, offline.join());
+  const nodes = answered?.filter(({overview}) => !offline.includes(overview.node));
   const guests = nodes?.flatMap((node) => node.guests);
   const all = agents.data?.nodes ?? [];
   const sound = all.filter((status) => status.agent && !findingsOf(status, cluster).length);
@@ -42,6 +45,7 @@ export function Cluster({live, session}) {
         ${nodes ? html`<${Gain} nodes=${nodes} more=${cluster?.more_guests} />` : !problem && html`<${Loading} what="Asking all nodes" />`}
       </section>
     </div>
+    ${guests && html`<${Ranges} guests=${guests} />`}
     ${failover && html`<${Failover} failover=${failover} guests=${guests ?? []} />`}
     ${nodes && html`<${Nodes} nodes=${nodes} more=${cluster?.more_guests} isOpen=${!session.in_cluster} /><${Guests} guests=${guests} />`}`;
 }

@@ -82,9 +82,9 @@ export function useOverview({live, session}) {
   return {overview, guests, problem};
 }
 
-/** The overviews of all nodes that answer, each with its guests. @param {View} view */
-export function useCluster({live, session}) {
-  const {data, problem} = useApi('cluster-overview', live.state && 'cluster/overview', useOverviewRound(live, CLUSTER_EVERY));
+/** The overviews of all nodes that answer, each with its guests. They are loaded again when `when` changes. @param {View} view */
+export function useCluster({live, session}, when = '') {
+  const {data, problem} = useApi('cluster-overview', live.state && 'cluster/overview', `${useOverviewRound(live, CLUSTER_EVERY)} ${when}`);
   const others = useApi('cluster-vms', 'cluster/guests', useRound(ASSESSED_EVERY)).data;
   const earlier = useKept('cluster-overview', session);
   const cluster = keep('cluster-overview', session, data) ?? earlier;
@@ -128,7 +128,7 @@ export function guestOf(need, state, at) {
   for (const resource of RESOURCES) {
     const {last, allocation, need: now} = state[resource];
     const isStarved = state.starved?.includes(resource);
-    guest[resource] = {...withNeed(need[resource], now ?? 0), has: allocation ?? need[resource].has};
+    guest[resource] = {...withNeed(need[resource], now ?? 0, highest(`${need.vmid} ${resource}`, now ?? 0)), has: allocation ?? need[resource].has};
     if (isStarved) guest[resource].verdict = 'starved';
     if (last?.outcome !== 'applied') continue;
     if (last.read_back_at > (guest.last?.at ?? '')) guest.last = {...last.change, vmid: need.vmid, at: last.read_back_at};
@@ -140,13 +140,23 @@ export function guestOf(need, state, at) {
   return guest;
 }
 
+/** The highest need of each resource of a guest since the page was opened. The report has it only minutes later. @type {Map<string, number>} */
+const peaks = new Map();
+
+/** @param {string} key @param {number} now */
+function highest(key, now) {
+  const peak = Math.max(peaks.get(key) ?? 0, now);
+  peaks.set(key, peak);
+  return peak;
+}
+
 /** A guest that needs this many cores now is not idle, as in the report. */
 const BUSY_CORES = 0.5;
 
-/** One resource of the report, with a newer reading of its need. @param {Guest['cpu']} assessed @param {number} now @returns {Guest['cpu']} */
-function withNeed(assessed, now) {
+/** One resource of the report, with a newer reading of its need. @param {Guest['cpu']} assessed @param {number} now @param {number} seen @returns {Guest['cpu']} */
+function withNeed(assessed, now, seen) {
   const {verdict, peak, size} = assessed;
-  const raised = {...assessed, peak: peak == null ? peak : Math.max(peak, now)};
+  const raised = {...assessed, peak: peak == null ? peak : Math.max(peak, seen)};
   const isOutdated = verdict === 'idle' ? now >= BUSY_CORES : verdict === 'oversized' && now > (size ?? Infinity);
   return isOutdated ? {...raised, verdict: 'fits', advised: null, no_advice: null} : raised;
 }

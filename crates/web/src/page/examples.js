@@ -15,6 +15,7 @@ const EXAMPLES = {
 `,
   'Limits of one guest': `vms:
   101:
+    prepare: true
     cpu: {min: 2, max: 8}
     memory: {min: 2GiB, max: 4GiB}
 `,

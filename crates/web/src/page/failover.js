@@ -42,8 +42,10 @@ export function Failover({failover: {nodes, ha_guests: ha, summary, notes, next,
       <thead><tr><th scope="col">Failed node</th>${ha > 0 && html`<th scope="col">Do its HA guests fit?</th>`}<th scope="col">Do all its guests fit?</th></tr></thead>
       <tbody>
         ${nodes.map((loss) => html`<tr key=${loss.node}>
-          <th scope="row"><strong>${loss.node}</strong>${!loss.online && html` <span class="tag">offline</span>`}</th>
-          ${ha > 0 && html`<${Cell} label="HA guests" takeover=${loss.ha} />`}<${Cell} label="All guests" takeover=${loss.all} />
+          <th scope="row"><strong>${loss.node}</strong></th>
+          ${loss.online
+            ? html`${ha > 0 && html`<${Cell} label="HA guests" takeover=${loss.ha} />`}<${Cell} label="All guests" takeover=${loss.all} />`
+            : html`<td colspan=${ha > 0 ? 2 : 1}><span class="verdict unknown">is offline</span></td>`}
         </tr>`)}
       </tbody>
     </table>

@@ -3,7 +3,8 @@
 import {html, useMemo, useState} from './preact.js';
 import {now, useData} from './live.js';
 import {Chart} from './chart.js';
-import {Hints, Order, resourceOf} from './actions.js';
+import {Hints, resourceOf} from './actions.js';
+import {Actions} from './bulk.js';
 import {configuredSize} from './data.js';
 import {useLatest} from './latest.js';
 import {OfGuest} from './ledger.js';
@@ -47,18 +48,11 @@ export function Guest({vm, guest, query, live}) {
         <${Limits} vm=${vm} may=${may} after=${live.refresh} />
         <${Doctor} vm=${vm} />
         <${OfGuest} vm=${vm} />
-        ${may.has('release') &&
+        ${guest && may.has('release') &&
         html`<section class="card">
           <h2>Stop managing it</h2>
           <p class="soft">Restores the configured size, and removes the tag.</p>
-          <${Order}
-            label="Release"
-            kind="danger"
-            path=${`${place(vm)}/release`}
-            confirm=${`${sentence(named(vm))} (${vm.name}) gets its configured size back, and the agent stops managing it.`}
-            answerText=${({commands, removed_tags: tags}) => `Released${commands.length ? `: ${commands.join('; ')}` : ''}${tags?.length ? `; removed tags: ${tags.join(', ')}` : ''}`}
-            after=${live.refresh}
-          />
+          <${Actions} guests=${[guest]} only=${['release']} />
         </section>`}
       </div>
     </div>`;
@@ -73,7 +67,7 @@ export const Back = () => html`<p><a href=${list}>← All guests</a></p>`;
 /** Both resources in the time span of the address: `?span=week`, or `?from=…&to=…` in seconds. */
 export function Timeline({vm, guest, query, news, minute}) {
   const span = SPANS[query.get('span')] ? query.get('span') : 'day';
-  const zoom = query.get('from') && query.get('to');
+  const zoom = ['from', 'to'].every((end) => /^\d{1,11}$/.test(query.get(end)));
   const [path, marks] = useMemo(() => {
     const to = zoom ? +query.get('to') : Math.floor(now() / 60000) * 60;
     const from = zoom ? +query.get('from') : to - SPANS[span];
@@ -108,7 +102,10 @@ export function Timeline({vm, guest, query, news, minute}) {
 
 function Resource({vm, resource, configured, storedTimes, stored, endsNow, events, trend, onZoom}) {
   const of = vm[resource];
-  const {times, series} = useLatest(storedTimes, stored, endsNow, of);
+  const {times, series: recorded} = useLatest(storedTimes, stored, endsNow, of);
+  // The guest can be unable to go down to its minimum. The card and the chart name the same smallest size.
+  const least = vm.ranges?.find((range) => range.resource == resource)?.least ?? of.min;
+  const series = useMemo(() => recorded && {...recorded, min: recorded.min?.map((min) => (min == of.min ? least : min))}, [recorded, least, of.min]);
   const label = resource == 'cpu' ? 'CPU' : 'Memory';
   const marks = useMemo(() => events?.filter((event) => concerns(event, resource)), [events]);
   const isEmpty = !marks?.length && series && [...series.need, ...series.has].every((value) => value == null);
@@ -123,7 +120,7 @@ function Resource({vm, resource, configured, storedTimes, stored, endsNow, event
     </div>
     ${isEmpty && html`<p class="soft">No measurements in this time.</p>`}
     ${times?.length > 0 && marks && !isEmpty &&
-    html`<${Chart} label=${`${label} of ${named(vm)}`} times=${times} series=${series} limits=${of} configured=${configured} events=${marks} onZoom=${onZoom} />`}
+    html`<${Chart} label=${`${label} of ${named(vm)}`} times=${times} series=${series} limits=${{min: least, max: of.max}} configured=${configured} events=${marks} onZoom=${onZoom} />`}
     <${Explained} of=${of} trend=${trend} />
   </section>`;
 }
@@ -145,9 +142,9 @@ function useKept(data, view) {
 const MARKS = 1000;
 const NONE = [];
 
-/** The resources of the levers and options that an event can name. */
+/** The resources of the methods and options that an event can name. */
 const RESOURCES = {
-  vcpus: 'cpu', cpulimit: 'cpu', quota: 'cpu', cores: 'cpu', balloon: 'memory', shares: 'memory', dimm: 'memory', memory: 'memory', limit: 'memory',
+  vcpus: 'cpu', cpulimit: 'cpu', quota: 'cpu', cores: 'cpu', balloon: 'memory', shares: 'memory', 'virtio-mem': 'memory', dimm: 'memory', memory: 'memory', limit: 'memory',
 };
 
 /** The resource of an event, if it has only one. The name of a problem can contain it: `vm-101-cpu-max`. */
@@ -178,9 +175,9 @@ function Explained({of, trend}) {
 
 /** The settings that limit the agent, with the commands that change them, and advice. */
 function Doctor({vm}) {
-  const {data, problem} = useData(`${place(vm)}/doctor`);
+  const {data, problem} = useData(`${place(vm)}/doctor`, JSON.stringify([vm.pending, vm.ranges?.map(({max, hindrance}) => [max, hindrance?.code])]));
   const found = data?.vms.find((one) => one.vmid == vm.vmid);
-  const findings = found && [...found.faults, ...found.attention, ...(found.hints ?? [])];
+  const findings = found && [...found.faults, ...(found.power_cycle ? [found.power_cycle] : []), ...found.attention, ...(found.hints ?? [])];
   if (found?.gains) findings.push(`to let the agent scale this VM further while it runs, use \`vm-autoscale prepare ${vm.vmid}\``);
   return html`<section class="card">
     <h2>Settings and advice</h2>

@@ -44,7 +44,8 @@ let ahead = 0;
 export const now = () => Date.now() + ahead;
 
 /**
- * Sends a request to the API and returns the data of its response. `waits` is the reason why a command has not ended.
+ * Sends a request to the API and returns the data of its response. `waits` is the reason why a command has not ended,
+ * and `printout` has the lines of the command.
  */
 export async function ask(path, method = 'GET', body = {}, retries = method == 'GET' ? 0 : 3) {
   const request = {method, signal: AbortSignal.timeout(PATIENCE)};
@@ -67,7 +68,8 @@ export async function ask(path, method = 'GET', body = {}, retries = method == '
   }
   const answer = await response.json().catch(() => ({message: `The server answered ${response.status}`}));
   if (!response.ok) throw new Problem(response.status, answer);
-  return response.status == 202 ? {waits: answer.data.why} : answer.data;
+  if (response.status == 202) return {waits: answer.data.why};
+  return answer.printout ? {...answer.data, printout: answer.printout} : answer.data;
 }
 
 /**

@@ -19,7 +19,7 @@ const FILE = '/etc/pve/vm-autoscale/config.yaml';
  */
 const ofCluster = (checked) => {
   const own = (found) => found?.filter(({scope}) => scope == 'cluster');
-  return {...checked, faults: own(checked.faults), warnings: own(checked.warnings)};
+  return {...checked, faults: own(checked.faults), warnings: own([...(checked.warnings ?? []), ...(checked.overridden ?? [])])};
 };
 
 /** The origin of a setting: `built-in`, or the line of a file. */
@@ -69,6 +69,7 @@ export function Settings({live, session}) {
  * or the end of the login removes the editor.
  */
 let draft = {};
+addEventListener('beforeunload', (event) => draft.text != null && event.preventDefault());
 
 /** `again` loads the text again; `saved` is the time at which this page saved it. */
 function Editor({config, saved, again}) {
@@ -80,6 +81,7 @@ function Editor({config, saved, again}) {
   const isOther = text != config.text;
   useEffect(() => {
     draft = isOther ? {digest: config.digest, text} : {};
+    setOutcome();
     if (!isOther) return setChecked(config);
     let isWanted = true;
     const take = (checked) => isWanted && setChecked(checked);
@@ -139,7 +141,9 @@ function Editor({config, saved, again}) {
       </div>`}
     ${outcome &&
     html`<${Notice} kind="bad">
-      ${sentence(outcome.message)}. ${outcome.code == 'changed' && html`<button type="button" onClick=${() => again()}>Load it</button>`}
+      ${sentence(outcome.message)}. ${outcome.code == 'changed' &&
+      html`<button type="button" onClick=${() => ((draft = {digest: outcome.data.digest ?? undefined, text}), again())}>Compare my text with theirs</button>
+        <button type="button" onClick=${() => ((draft = {}), again())}>Discard my text</button>`}
     <//>`}
   </section>`;
 }

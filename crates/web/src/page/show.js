@@ -101,7 +101,7 @@ export const Failure = ({problem}) => problem && html`<${Notice} kind="bad"><${T
  * end.
  */
 export function TextWithCommands({text}) {
-  const parts = text.split(/`([^`]+)`|((?:qm|pct|pvesh) set .+)$/);
+  const parts = text.split(/`([^`]+)`|((?:qm|pct|pvesh) set \S+(?: --[\w-]+ (?:'[^']*'|[^\s;']+))+)/);
   const code = (part) => (part.includes(' ') ? html`<${Command} line=${part} />` : html`<code>${part}</code>`);
   return parts.map((part, index) => part && (index % 3 ? code(part) : part));
 }

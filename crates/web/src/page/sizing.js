@@ -3,11 +3,11 @@
 
 import {html} from './preact.js';
 import {days, noAdvice} from './advice.js';
-import {send} from './batch.js';
+import {send, stepOf} from './batch.js';
 import {NAMES, RESOURCES, UNITS, configuredSize} from './data.js';
 import {amount, sentence} from './show.js';
 /** @import {Action, Input, Step} from './batch.js' */
-/** @import {FieldEvent, Guest, Resource, Schemas} from './types.js' */
+/** @import {Answer, FieldEvent, Guest, Resource, Schemas} from './types.js' */
 
 const sentences = (/** @type {unknown[]} */ ...all) => all.filter(Boolean).map((one) => sentence(one).replace(/\.?$/, '.')).join(' ');
 
@@ -21,17 +21,9 @@ const resized = (/** @type {Guest} */ guest) => permitted(guest, (resource) => g
  * @param {Guest} guest @param {'POST' | 'DELETE'} method @param {object} body
  */
 async function resize(guest, method, body) {
-  /** @type {Schemas['sizes-set']} */
+  /** @type {Answer<'sizes-set'>} */
   const answer = await send(guest, 'rightsize', body, method);
-  const changed = RESOURCES.filter((resource) => answer[resource]);
-  const changes = changed.map((resource) => {
-    const {from, to, pending} = answer[resource] ?? {};
-    return `${NAMES[resource]} ${amount(UNITS[resource], from)} → ${amount(UNITS[resource], to)} ${pending ? 'at the next power cycle' : 'now'}`;
-  });
-  const remarks = [...answer.left_out.map(({resource, why}) => `${NAMES[resource]} left out: ${why}`), ...answer.warnings];
-  /** @type {Step} */
-  const step = {kind: remarks.length ? 'warn' : answer.done ? 'good' : 'info', text: sentences(...changes, ...remarks) || 'Nothing to change.'};
-  return {changed, step};
+  return {changed: RESOURCES.filter((resource) => answer[resource]), step: stepOf(answer, answer.done ? 'good' : 'info')};
 }
 
 /** @param {Guest} guest @param {Resource[]} resources */
@@ -86,48 +78,19 @@ function maximum(guest, resource, input) {
 export const isTight = (guest) =>
   RESOURCES.map((resource) => guest[resource]).some(({grow_to: to, maximum: max, ceiling_is_pending: waits}) => to && !(waits && to <= (max ?? 0)));
 
-/** How far the guest will be able to grow: at once, and after a power cycle. @param {Schemas['manage']} answer */
-function plannedGrowth({reach: all}) {
-  const ranges = RESOURCES.map((resource) => {
-    if (!all?.[resource]) return '';
-    const {size, now, prepared} = all[resource];
-    const show = (/** @type {number} */ value) => amount(UNITS[resource], value);
-    const live = now ?? size;
-    const steps = [live > size && `to ${show(live)} now`, prepared > live && `to ${show(prepared)} after a power cycle`].filter(Boolean);
-    return `${NAMES[resource]} ${steps.length ? 'can' : 'cannot'} grow from ${show(size)} ${steps.join(', and ')}`.trim();
-  });
-  return sentences(...ranges);
-}
+/** Stops managing the guest. @param {Guest} guest */
+export const release = async (guest, undoesPrepare = false) => stepOf(await send(guest, 'release', {undo_prepare: undoesPrepare}), 'good');
 
-/** Takes back what `prepare` has changed, and says so. @param {Guest} guest */
-async function unprepare(guest) {
-  /** @type {Schemas['prepare']} */
-  const {undone, warnings} = await send(guest, 'prepare', {undo: true});
-  const {restored = [], kept = []} = undone ?? {};
-  return {restored, remarks: [...(kept.length ? [`changed by somebody else, and kept: ${kept.join(', ')}`] : []), ...warnings]};
-}
-
-/**
- * Stops managing the guest. The undo of `prepare` comes last, because Proxmox VE refuses a balloon above the memory that it leaves pending.
- * @param {Guest} guest @returns {Promise<Step>}
- */
-export async function release(guest, undoesPrepare = false) {
-  /** @type {Schemas['released'] | {waits: string}} */
-  const done = await send(guest, 'release');
-  const {restored, remarks} = undoesPrepare ? await unprepare(guest) : {restored: [], remarks: []};
-  // The notes are about a preparation that stays.
-  const ofRelease = 'waits' in done ? [`the release waits: ${done.waits}`] : [...done.attention, ...(undoesPrepare ? [] : done.notes ?? [])];
-  const all = [...remarks, ...ofRelease];
-  return {kind: all.length ? 'warn' : 'good', text: sentences(!('waits' in done) && 'released', restored.length && `restored: ${restored.join(', ')}`, ...all)};
-}
+/** Takes back what `prepare` has changed. @param {Guest} guest */
+export const unprepare = async (guest) => stepOf(await send(guest, 'prepare', {undo: true}), 'good');
 
 /** Undoes `done`, the answer to a request with the limits `limits`. @param {Guest} guest @param {Schemas['manage']} done @param {{cpu_method?: string}} limits @returns {Promise<Step>} */
 async function undoGrow(guest, {command, preparation, earlier_limits: earlier}, limits) {
   if (command) return release(guest, Boolean(preparation?.done));
   const unprepared = preparation?.done ? await unprepare(guest) : undefined;
   const ranges = Object.fromEntries(RESOURCES.filter((resource) => resource in limits).map((resource) => [resource, earlier?.[resource] ?? {}]));
-  await send(guest, 'manage', {...ranges, cpu_method: limits.cpu_method && (earlier?.cpu_method ?? 'auto')});
-  return {kind: unprepared?.remarks.length ? 'warn' : 'good', text: sentences('has its earlier maximum again', ...(unprepared?.remarks ?? []))};
+  const limited = stepOf(await send(guest, 'manage', {...ranges, cpu_method: limits.cpu_method && (earlier?.cpu_method ?? 'auto')}), 'good');
+  return unprepared ? {...unprepared, text: unprepared.text + limited.text} : limited;
 }
 
 /** @type {Action} */
@@ -156,26 +119,20 @@ export const GROW = {
         const max = Math.ceil(Number(maximum(guest, resource, input)) * FIELDS[resource].size);
         return [resource, {min: earlier?.[resource]?.min ?? undefined, max}];
       }));
-    /** @type {Schemas['manage']} */
+    /** @type {Answer<'manage'>} */
     const plan = await send(guest, 'manage', {...limitsWith({}), cpu_method: input.cpu_method, prepare: true, dry_run: true});
     const isAbove = (/** @type {Resource} */ resource) => plan.reach?.[resource];
-    if (!named.every(isAbove) || !RESOURCES.some(isAbove)) return {kind: 'warn', text: "Enter a maximum above the configured size."};
+    const tooLow = RESOURCES.some(isAbove) || named.length ? named.filter((resource) => !isAbove(resource)) : RESOURCES;
+    const fields = tooLow.map((resource) => `${NAMES[resource]} above the configured ${amount(UNITS[resource], configuredSize(guest, resource))}`);
+    if (fields.length) return {kind: 'warn', text: `Enter a maximum for ${fields.join(named.length ? ', and for ' : ', or for ')}.`};
     // A limit replaces both ends of the earlier one.
     const limits = {...limitsWith(plan.earlier_limits), cpu_method: input.cpu_method};
-    /** @returns {Promise<Step>} */
     const run = async () => {
-      /** @type {Schemas['manage']} */
+      /** @type {Answer<'manage'>} */
       const done = await send(guest, 'manage', {...limits, prepare: true});
-      const warnings = done.preparation?.warnings ?? [];
-      const ranges = (done.reach?.ranges ?? []).filter(({max, size}) => max > size);
-      // A preparation that waits for its power cycle has succeeded.
-      const isOpen = warnings.length || ranges.some((range) => range.needs_attention && range.hindrance?.code !== 'power_cycle');
-      const text = sentences(...ranges.map((range) => range.text), ...warnings);
-      return {kind: isOpen ? 'warn' : 'good', text, note: sentences(...(done.preparation?.notes ?? [])), undo: () => undoGrow(guest, done, limits)};
+      return {...stepOf(done, 'good'), undo: done.printout && (() => undoGrow(guest, done, limits))};
     };
-    const {command, costs = [], warnings = [], notes = []} = plan.preparation ?? {};
-    const isDue = named.length || command || !guest.managed;
-    const note = sentences(...(plan.reach?.not_advised ?? []), ...warnings, notes[0], !isDue && 'nothing to change');
-    return {kind: 'info', text: plannedGrowth(plan), note, details: command ? `\`${command}\` ${sentences(...costs)}` : undefined, run: isDue ? run : undefined};
+    const isDue = named.length || plan.printout?.has_changes || !guest.managed;
+    return {...stepOf(plan, 'info'), run: isDue ? run : undefined};
   },
 };

@@ -11,6 +11,9 @@ export type Recommended = Schemas['recommendations'][number];
 /** A guest of the report. `state` is the agent's latest decision about a managed one, and `may` has the user's permitted actions. */
 export type Guest = Need & {state?: Schemas['vm']; last?: Overview['last_changes'][number]; may?: string[]};
 
+/** The answer to a command. */
+export type Answer<Name extends keyof Schemas> = Schemas[Name] & {printout?: Schemas['printout']; waits?: string};
+
 /** The result of `useSession`. */
 export type Session = Omit<Schemas['session'], 'may'> & {may: Set<string>};
 

@@ -64,19 +64,27 @@ fn an_order_is_confirmed_by_keyboard_and_its_outcome_stays() {
         "const sent = window.fetch;
          window.fetch = (path, request) => path.endsWith('/release') ? (window.fetch = sent, Promise.reject()) : sent(path, request)",
     );
-    browser.click("Release");
+    browser.click("Release…");
     let confirm = || {
-        browser.says("gets its configured size back");
-        browser.press(TAB);
+        browser.says("Nothing has changed yet");
+        let has_reached_the_button = (0..8).any(|_| {
+            browser.press(TAB);
+            browser.run("return document.activeElement.innerText") == "Release 1 guest"
+        });
+        assert!(has_reached_the_button);
         browser.press(ENTER);
     };
     confirm();
     browser.says("The server cannot be reached");
+    browser.click("Close");
     // The focus is on the button again.
+    eventually("the button has the focus", || {
+        browser.run("return document.activeElement.innerText") == "Release…"
+    });
     browser.press(ENTER);
     confirm();
     browser.says("VM 101 is not managed on pve1");
-    browser.says("Released");
+    browser.says("Finished: 1 done");
 }
 
 /// The first event stream is dead: it delivers nothing and reports no error, as after the computer has slept. The agent

@@ -3,6 +3,7 @@
 
 mod alertmanager;
 mod browser;
+mod commands;
 mod hygiene;
 mod lasting;
 mod overview;

@@ -11,14 +11,14 @@ use super::site::ROOT;
 use crate::support::eventually;
 
 /// `pve-sim play --page`. Its shell ends with its input, also after a panic.
-struct Play {
+pub(super) struct Play {
     process: Child,
     output: Lines<BufReader<ChildStdout>>,
 }
 
 impl Play {
     /// Starts it with `options`, and opens the link that it prints.
-    fn open(options: &[&str]) -> (Self, Browser) {
+    pub(super) fn open(options: &[&str]) -> (Self, Browser) {
         let mut process = Command::new(env!("CARGO_BIN_EXE_pve-sim"))
             .args(["play", "--page"])
             .args(options)
@@ -39,7 +39,7 @@ impl Play {
 
     /// Runs `command` in the shell of the first node, and returns its output.
     #[track_caller]
-    fn shell(&mut self, command: &str) -> String {
+    pub(super) fn shell(&mut self, command: &str) -> String {
         let input = self.process.stdin.as_mut().unwrap();
         writeln!(input, "({command}) </dev/null 2>&1; echo \"ended with $?\"").unwrap();
         let mut all = String::new();
@@ -53,14 +53,14 @@ impl Play {
         }
     }
 
-    fn end(mut self) {
+    pub(super) fn end(mut self) {
         assert!(self.process.wait().unwrap().success());
     }
 }
 
 /// Confirms the preview in the open dialog with `button`, and waits until all `count` guests are done.
 #[track_caller]
-fn confirm(browser: &Browser, button: &str, count: u64) {
+pub(super) fn confirm(browser: &Browser, button: &str, count: u64) {
     browser.click(button);
     for done in 1..=count {
         eventually("the next guest is done", || {
@@ -193,7 +193,7 @@ fn two_actions_set_each_recommended_size_and_their_undo_restores_each_file() {
 
     browser.click("Set 7 sizes…");
     browser.says("Nothing has changed yet");
-    browser.says("Memory 16 GiB → 8 GiB at the next power cycle");
+    browser.says("memory 16 GiB → 8 GiB at the next power cycle");
     inspect(&browser, "set-size");
     assert_eq!(play.shell(FILES), before, "a preview");
     confirm(&browser, "Set the size of 7 guests", 7);
@@ -204,10 +204,10 @@ fn two_actions_set_each_recommended_size_and_their_undo_restores_each_file() {
     // One guest, from its finding.
     let pending = play.shell(FILES);
     browser.click("Let it grow…");
-    browser.says("CPU can grow from 2 cores to 4 cores after a power cycle");
+    browser.says("Can grow while running: 2 cores to 4 cores");
     browser.run("document.querySelector('.maximum input').select()");
     browser.press("6");
-    browser.says("CPU can grow from 2 cores to 6 cores after a power cycle");
+    browser.says("Can grow while running: 2 cores to 6 cores");
     assert_eq!(play.shell(FILES), pending, "a preview");
     confirm(&browser, "Let 1 guest grow", 1);
     assert!(play.shell("qm config 117").contains("cores: 6"));
@@ -292,5 +292,13 @@ fn a_cluster_opens_on_its_failover_and_the_guests_of_all_nodes_make_it_possible(
     // The agent has no answer about failover in its first seconds.
     complaints.retain(|text| !(text.contains("cluster/failover") && text.contains("503")));
     assert_eq!(complaints, [""; 0]);
+
+    browser.says("Managed guests");
+    play.shell("power off pve3");
+    browser.says("is offline");
+    assert!(
+        !browser.text().contains("21 guests"),
+        "the guests of that node are still listed"
+    );
     play.end();
 }
