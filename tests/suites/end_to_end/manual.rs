@@ -60,7 +60,7 @@ fn script(page: &str, steps: &[(&str, &str)]) -> String {
     let mut steps = steps.iter().peekable();
     for (language, text) in blocks(page) {
         if language == "yaml" {
-            let file = "$PVE_SIM_ROOT/etc/vm-autoscale/config.yaml";
+            let file = "$PVE_SIM_ROOT/etc/pve/vm-autoscale/config.yaml";
             script += &format!("cat >\"{file}\" <<'END'\n{text}END\n");
         }
         for line in text.lines().filter(|_| language == "sh") {
@@ -137,8 +137,7 @@ fn the_quick_start_scales_a_vm_and_undoes_it() {
         await 'vm-autoscale history 117 | grep \"GiB → \"'";
     let is_restored = "qm reboot 117; await 'qm config 117 | grep -x \"cores: 2\"'
         await 'qm config 117 | grep -x \"memory: 4096\"'";
-    let is_prepared =
-        "vm-autoscale report; await 'vm-autoscale status | grep \"Run .qm reboot 117\"'";
+    let is_prepared = "await 'vm-autoscale status | head -1 | grep \"Run .qm reboot 117\"'";
     let steps = [
         ("systemctl reload", is_prepared),
         ("qm reboot", grows),

@@ -49,7 +49,7 @@ fn the_node_has_a_past_its_commands_and_loads_to_turn_up() {
         vm-autoscale trends 118
         vm-autoscale history --samples 204 --since 7d --step 1d
         vm-autoscale backtest erp old-ci
-        echo 'profiles: {default: {}, large: {memory: {max: 4GiB}}}' >$PVE_SIM_ROOT/etc/vm-autoscale/config.yaml
+        echo 'profiles: {default: {}, large: {memory: {max: 4GiB}}}' >$PVE_SIM_ROOT/etc/pve/vm-autoscale/config.yaml
         systemctl reload vm-autoscale
         until vm-autoscale __complete 3 -- vm-autoscale manage --profile '' | grep large; do sleep 0.2; done
         vm-autoscale manage 204 --profile large

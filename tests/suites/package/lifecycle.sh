@@ -61,6 +61,15 @@ it_keeps_the_conffile_of_an_earlier_release_without_a_question() {
   gone etc/vm-autoscale
 }
 
+# Up to 0.7.0, the installed file had a `select.tags`, which would override that of the cluster.
+it_lets_the_cluster_choose_the_tags_after_an_upgrade() {
+  install_old
+  local file=$root/etc/vm-autoscale/config.yaml
+  printf '# its own configuration says (sockets x cores, memory).\nselect:\n  tags: [autoscale]\n  vms: [117]\n' >"$file"
+  install_new
+  same "$(tail -n 3 "$file")" $'select:\n  # tags: [autoscale]\n  vms: [117]'
+}
+
 it_ships_no_part_of_the_simulated_node() {
   dpkg-deb -c "$DEB" | does_not_say 'pve-sim'
 }

@@ -158,7 +158,7 @@ fn offline_commands_are_recorded_in_one_line_each_and_a_dry_run_records_nothing(
     node.set_conf(101, "tags", None);
     node.write_config(RECOMMEND);
     let dry_run = node.daemon_with(["--dry-run"]);
-    dry_run.says("no VM is managed");
+    dry_run.says("no guest is managed");
     dry_run.stop();
     node.agent(["pause", "--offline", "--reason", "a\nb"])
         .succeeded();

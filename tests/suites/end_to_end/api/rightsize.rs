@@ -248,10 +248,7 @@ fn manage_says_what_a_vm_can_reach_and_prepares_the_rest() {
         text.contains("CPU can reach 2 of the 4 cores that you allow"),
         "{text}"
     );
-    assert!(
-        text.contains("`vm-autoscale manage 101 --prepare`"),
-        "{text}"
-    );
+    assert!(text.contains("Set `prepare: true` for it"), "{text}");
     assert!(!node.conf(101).contains("[PENDING]"));
     let text = manage("--prepare");
     assert!(

@@ -49,7 +49,7 @@ fn doctor_names_the_step_that_unlocks_more_and_exits_3() {
     node.write_config(&format!("{QUICK}{limits}"));
     let run = node.agent(["doctor", "101"]);
     assert_eq!(run.code, Some(3), "{run:?}");
-    let step = "of the 8 cores that you allow. Run `vm-autoscale manage 101 --prepare`";
+    let step = "of the 8 cores that you allow. Set `prepare: true` for it";
     assert!(run.stdout.contains(step), "{}", run.stdout);
     let line = "qm set 101 --hotplug network,disk,cpu,memory,usb --cores 8 --vcpus 2 --numa 1 --memory 2560";
     let shown = node.agent(["prepare", "101"]).stdout;
