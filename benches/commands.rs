@@ -1,0 +1,135 @@
+//! The time of each command and route on a simulated node with many guests that can grow.
+//!
+//! `cargo bench --workspace --profile quick --bench commands -- GUESTS [PROGRAM]`. `PROGRAM` is another build of `vm-autoscale`.
+
+#![allow(
+    clippy::unwrap_used,
+    reason = "a figure that cannot be taken ends the benchmark"
+)]
+
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use vm_autoscale_support::{Node, Vm, eventually_within, pause, programs};
+
+const FILE: &str = "\
+select: {vms: [\"100-9999\"]}
+profiles: {default: {cpu: {max: 200%}, memory: {max: 200%}}}
+";
+/// A command that takes longer is ended.
+const LIMIT: Duration = Duration::from_secs(120);
+
+const READING: [&str; 16] = [
+    "status",
+    "status --cluster",
+    "explain 101",
+    "history",
+    "trends 101",
+    "ledger",
+    "metrics",
+    "check-config",
+    "limits 101",
+    "doctor",
+    "doctor 101",
+    "report",
+    "report 101",
+    "rightsize --all",
+    "prepare --all",
+    "backtest --all",
+];
+const ROUTES: [&str; 12] = [
+    "/metrics",
+    "/api/v1/node",
+    "/api/v1/guests",
+    "/api/v1/guests/qemu/101",
+    "/api/v1/events",
+    "/api/v1/recommendations",
+    "/api/v1/ledger",
+    "/api/v1/config",
+    "/api/v1/cluster",
+    "/api/v1/report",
+    "/api/v1/overview",
+    "/api/v1/doctor",
+];
+const CHANGING: [&str; 5] = [
+    "hint 101 --cpu 2",
+    "pause",
+    "resume",
+    "manage --all",
+    "release --all --undo-prepare",
+];
+
+fn main() {
+    let mut words = std::env::args().skip(1).filter(|word| word != "--bench");
+    let guests: u32 = words.next().map_or(100, |count| count.parse().unwrap());
+    let agent = words.next().map_or_else(programs::agent, PathBuf::from);
+    let ids = 101..101 + guests;
+    let vm = |id: u32| {
+        let vm = Vm::stock(id).cores(1 + id % 4).memory(2048 << (id % 3));
+        vm.cpu(0.02).stopped()
+    };
+    let node = Node::shaped(
+        |scenario| {
+            scenario.node.cpus = 256;
+            scenario.node.memory_mib = 16 << 20;
+            scenario.node.update_ms = 1000;
+        },
+        ids.clone().map(vm),
+    );
+    node.write_config(FILE);
+    let daemon = node.daemon_of(&agent);
+    time_command(&node, &agent, "prepare --all --yes");
+    for id in ids {
+        node.qm(["start", &id.to_string()]).succeeded();
+    }
+    // The guests boot, and the agent tests their devices.
+    pause(Duration::from_secs(40));
+    eventually_within(LIMIT, "the agent decides", || {
+        daemon.log().contains("can reach")
+    });
+
+    for command in READING {
+        time_command(&node, &agent, command);
+    }
+    for route in ROUTES {
+        time_route(&node, route);
+    }
+    for command in CHANGING {
+        time_command(&node, &agent, command);
+    }
+}
+
+fn time_command(node: &Node, agent: &Path, words: &str) {
+    let mut command = Command::new("timeout");
+    command.arg(LIMIT.as_secs().to_string()).arg(agent);
+    command
+        .arg("--root")
+        .arg(node.root())
+        .args(words.split(' '));
+    let began = Instant::now();
+    let status = command.stdout(Stdio::null()).status().unwrap();
+    println!(
+        "{:7.2} s  {words} ({status})",
+        began.elapsed().as_secs_f64()
+    );
+}
+
+fn time_route(node: &Node, route: &str) {
+    let began = Instant::now();
+    let mut socket = UnixStream::connect(node.path("run/vm-autoscale/api.sock")).unwrap();
+    write!(
+        socket,
+        "GET {route} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
+    )
+    .unwrap();
+    let mut answer = String::new();
+    socket.read_to_string(&mut answer).unwrap();
+    let status = answer.lines().next().unwrap();
+    println!(
+        "{:7.2} s  GET {route} ({status})",
+        began.elapsed().as_secs_f64()
+    );
+}
