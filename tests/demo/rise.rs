@@ -135,7 +135,7 @@ fn load(cores: f64, memory_mib: Curve) -> Load {
 impl Rise<'_> {
     /// Writes the file, and does the power cycle that the journal asks for.
     async fn prepare(&mut self) -> Result<()> {
-        self.command("cat /etc/vm-autoscale/config.yaml");
+        self.command("cat /etc/pve/vm-autoscale/config.yaml");
         self.events.extend(FILE.lines().map(str::to_owned));
         self.command("systemctl reload vm-autoscale");
         self.testbed.configure(FILE)?;
