@@ -139,7 +139,11 @@ fn shared<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> Vec<String> {
     }
     let line = |(vms, text): (Vec<VmId>, String)| match vms[..] {
         [_] => text,
-        _ => format!("for {}: {text}", words::ranges(&vms)),
+        _ => format!(
+            "for {}: {}",
+            words::ranges(&vms),
+            text.trim_start_matches("VM VMID: ")
+        ),
     };
     lines.extend(shared_texts(of_guests).into_iter().map(line));
     lines

@@ -486,13 +486,16 @@ fn log_released(daemon: &dyn Daemon, settings: &Settings, logged: &mut BTreeSet<
                 .is_some_and(|guest| settings.is_released_but_listed(&guest))
     };
     let released = BTreeSet::from_iter(guests.released().filter(is_selected));
-    for vm in released.difference(logged) {
-        tracing::info!(
+    let new = Vec::from_iter(released.difference(logged).copied());
+    match new[..] {
+        [] => {}
+        [vm] => tracing::info!(
             VMID = vm.get(),
             "{} {vm} {}",
-            daemon.kind_of(*vm),
-            stays_released(*vm)
-        );
+            daemon.kind_of(vm),
+            stays_released(vm)
+        ),
+        _ => tracing::info!("{}", present::stay_released(&new)),
     }
     *logged = released;
 }

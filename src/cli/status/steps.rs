@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use vm_autoscale_model::present::{guests_named, power_cycle_step, ranges, shared_texts};
+use vm_autoscale_model::present::{guests_named, power_cycle_step, shared_texts, stay_released};
 use vm_autoscale_model::{GuestKind, VmId};
 use vm_autoscale_record::{ReducedCopy, State, VmState};
 
@@ -39,10 +39,7 @@ pub(in crate::cli) fn steps(state: &State, shown: impl Fn(VmId) -> bool) -> Vec<
 pub(super) fn unscaled(state: &State) -> Vec<String> {
     let mut lines = Vec::from_iter(crate::diagnose::starved_unmanaged(state));
     if !state.released.is_empty() {
-        let vms = ranges(&state.released);
-        lines.push(format!(
-            "Selected, but released and not scaled: {vms}. `vm-autoscale manage {vms}` ends that."
-        ));
+        lines.push(stay_released(&state.released));
     }
     lines
 }

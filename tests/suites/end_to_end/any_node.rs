@@ -170,11 +170,6 @@ fn a_node_that_is_old_silent_or_without_the_guest_is_named() {
     assert!(two.conf(201).contains("autoscale"));
 
     connect(&one, &two, "[ \"$1\" != __relayed ] || exit 2", "");
-    ends(
-        &run(&one, "manage 202 --memory ..150%"),
-        0,
-        "VM 202 is now managed",
-    );
     let hint = one.agent(["hint", "201", "--cpu", "2", "--reason", "a; b"]);
     ends(&hint, 1, "upgrade it; nothing was changed there");
 

@@ -230,13 +230,12 @@ fn doctor_names_a_clone_without_notes_and_its_command_but_no_release_changes_it(
         node.read("etc/pve/.vmlist").contains("\"400\"")
     });
     let doctor = node.agent(["doctor"]).stdout;
-    assert_eq!(
-        doctor.matches("may be a copy of VM 101").count(),
-        3,
-        "{doctor}"
-    );
-    let line = doctor.split('`').find(|it| it.starts_with("qm set 300"));
-    let line = line.unwrap_or_else(|| panic!("{doctor}"));
+    let warning = "Guests 200 300 400\n  WARN may be a copy of VM 101";
+    assert!(doctor.contains(warning), "{doctor}");
+    let line = doctor.split('`').find(|it| it.starts_with("qm set VMID"));
+    let line = line
+        .unwrap_or_else(|| panic!("{doctor}"))
+        .replace("VMID", "300");
     // The exact line restores a copy.
     node.qm(line.split(' ').skip(1)).succeeded();
     assert_eq!(sizes(&node.conf(300)), own, "{line}");

@@ -356,7 +356,8 @@ fn a_ceiling_stays_with_auto_and_each_method_converts_with_one_power_cycle() {
 fn a_preparation_names_the_price_of_the_device() {
     let node = Node::with([stock()]);
     node.write_config(&FILE.replace("prepare: true, ", ""));
-    let _daemon = node.daemon();
+    let daemon = node.daemon();
+    daemon.eventually("the agent runs", |_| true);
     let done = node
         .agent(["prepare", "101", "--yes", "--terraform"])
         .stdout;

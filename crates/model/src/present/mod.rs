@@ -38,7 +38,7 @@ pub use problem::{
 };
 pub use reason::Tone;
 pub use rule::{adaptive_rule, cache_rule};
-pub use scaling_range::{overridden_by_manage, stays_released};
+pub use scaling_range::{overridden_by_manage, stay_released, stays_released};
 pub use text::{counted, span};
 pub use vcpus::{ADD_UDEV_RULE, CPU_LIMIT_COSTS, cpu_limit_offer, offline_vcpus};
 pub use virtio_mem::VIRTIO_MEM_COSTS;

@@ -218,6 +218,12 @@ pub fn stays_released(vm: VmId) -> String {
     )
 }
 
+/// The same for several ascending guests, as a whole line.
+pub fn stay_released(vms: &[VmId]) -> String {
+    let vms = super::ranges(vms);
+    format!("Selected, but released and not scaled: {vms}. `vm-autoscale manage {vms}` ends that.")
+}
+
 /// The line for a guest whose `limits` from `manage` replace the values `overridden` of the configuration, which continues its name.
 pub fn overridden_by_manage(vm: VmId, limits: AdminLimits, overridden: AdminLimits) -> String {
     let flags = [

@@ -133,9 +133,7 @@ fn doctor_names_an_unmanaged_vm_that_waits_for_a_power_cycle() {
         "{prepared:?}"
     );
     let text = node.agent(["doctor"]).stdout;
-    for part in ["VM 101", "WARN waits for a power cycle", "`qm reboot 101`"] {
-        assert!(text.contains(part), "{part}: {text}");
-    }
+    assert!(text.starts_with("WARN Run `qm reboot 101`"), "{text}");
 }
 
 #[test]

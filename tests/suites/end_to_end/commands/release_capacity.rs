@@ -55,21 +55,30 @@ fn says(run: &Run, text: &str) {
 fn a_release_gives_back_what_fits_and_the_rest_is_served_until_there_is_capacity() {
     let (node, daemon) = overcommitted();
     let run = node.agent(["release", "--all"]);
+    // The releases run at the same time, and only one of them gets the memory.
+    let (restored, waiting): (Vec<u32>, Vec<u32>) = VMS
+        .iter()
+        .partition(|vm| node.vm(**vm).balloon_target_mib == OWN);
+    let ([restored], [first, second, third]) = (&restored[..], &waiting[..]) else {
+        panic!("{:?}: {run:?}", sizes(&node));
+    };
     assert!(
-        run.stdout.ends_with("Not released yet: 102, 103, 104\n"),
-        "{run:?}"
+        waiting
+            .iter()
+            .all(|vm| node.vm(*vm).balloon_target_mib == REDUCED)
     );
-    says(&run, "VMs 102-104 are not released yet: the node lacks ");
-    says(&run, "Stop or migrate VM 101 (vm101)");
-    assert_eq!(sizes(&node), [OWN, REDUCED, REDUCED, REDUCED]);
+    let last_line = format!("Not released yet: {first}, {second}, {third}\n");
+    assert!(run.stdout.ends_with(&last_line), "{run:?}");
+    says(&run, " are not released yet: the node lacks ");
+    says(&run, "Stop or migrate VM ");
 
-    node.set_load(102, |load| load.cpu = 2.5.into());
-    eventually("a VM that waits still grows", || node.vm(102).vcpus > 1);
-    node.set_load(102, |load| load.cpu = 0.1.into());
-    let managed = node.agent(["manage", "102"]);
+    node.set_load(*first, |load| load.cpu = 2.5.into());
+    eventually("a VM that waits still grows", || node.vm(*first).vcpus > 1);
+    node.set_load(*first, |load| load.cpu = 0.1.into());
+    let managed = node.agent(["manage", &first.to_string()]);
     assert!(managed.stderr.contains("is being released"), "{managed:?}");
 
-    node.qm(["stop", "101"]).succeeded();
+    node.qm(["stop", &restored.to_string()]).succeeded();
     daemon.eventually("two more VMs fit", |state| {
         state["releases"]
             .as_array()

@@ -70,12 +70,11 @@ fn ranges_and_rare_commands_are_only_in_the_long_help() {
 }
 
 #[test]
-fn manage_names_the_reboot_with_the_range_and_status_in_its_last_line() {
+fn manage_names_the_reboot_with_the_range_and_status_in_its_first_line() {
     let node = Node::with([Vm::new(101).without_hotplug().cores(2).without("tags")]);
     node.write_config(QUICK);
     let daemon = node.daemon();
     daemon.eventually("the agent runs", |_| true);
-    let ends_with_reboot = |text: &str| text.ends_with("qm reboot 101\n");
     let text = run(&node, "manage 101 --max-cpu 4 --prepare")
         .succeeded()
         .stdout;
@@ -84,7 +83,9 @@ fn manage_names_the_reboot_with_the_range_and_status_in_its_last_line() {
         "{text}"
     );
     eventually("status names the reboot", || {
-        ends_with_reboot(&run(&node, "status").stdout)
+        run(&node, "status")
+            .stdout
+            .starts_with("Run `qm reboot 101`")
     });
 }
 

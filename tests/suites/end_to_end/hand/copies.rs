@@ -127,14 +127,20 @@ vms: {101: {cpu: {min: 6, max: 6}, memory: {min: 5GiB, max: 5GiB}}}
         node.read("etc/pve/.vmlist").contains("\"400\"")
     });
     let doctor = node.agent(["doctor"]).stdout;
-    for vm in 300..304 {
-        let line = format!("`qm set {vm} --balloon 1024 --vcpus 2 --delete shares`");
-        assert!(doctor.contains(&line), "{line}: {doctor}");
+    for part in [
+        "Guests 300-303\n",
+        "`qm set VMID --balloon 1024 --vcpus 2 --delete shares`",
+    ] {
+        assert!(doctor.contains(part), "{part}: {doctor}");
     }
     // The exact line restores a copy, and then there is nothing to report.
     let line = "set 300 --balloon 1024 --vcpus 2 --delete shares";
     node.qm(line.split(' ')).succeeded();
-    assert!(!node.agent(["doctor"]).stdout.contains("qm set 300"));
+    let doctor = node.agent(["doctor"]).stdout;
+    assert!(
+        doctor.contains("Guests 301-303\n") && !doctor.contains("300"),
+        "{doctor}"
+    );
     for vm in (200..204).chain([301, 400, 101]) {
         let run = node.agent(["release".to_owned(), vm.to_string()]);
         assert!(matches!(run.code, Some(0 | 3)), "{run:?}");
