@@ -81,6 +81,7 @@ fn main() {
     );
     node.write_config(FILE);
     let daemon = node.daemon_of(&agent);
+    daemon.eventually("the agent runs", |_| true);
     time_command(&node, &agent, "prepare --all --yes");
     for id in ids {
         node.qm(["start", &id.to_string()]).succeeded();
