@@ -20,7 +20,7 @@ use vm_autoscale_pve::guest_agent::GuestAgents;
 use vm_autoscale_pve::{CommandLimits, Pvesh, VmList, node_name};
 
 /// The time over which the present CPU usage is measured.
-const PRESENT: Duration = Duration::from_secs(2);
+const PRESENT: Duration = Duration::from_secs(1);
 /// The number of guests whose past a command reads at the same time. Each can need a `pvesh` process.
 const AT_A_TIME: usize = 8;
 

@@ -14,12 +14,15 @@ import {Verdicts} from './verdicts.js';
 /** @import {Schemas, View} from './types.js' */
 /** @import {Node} from './gain.js' */
 
+/** @param {{node: string, online: boolean}[]} nodes */
+const offlineOf = (nodes = []) => nodes.filter(({online}) => !online).map(({node}) => node);
+
 /** @param {View} view */
 export function Cluster({live, session}) {
   // The agent has this answer at once, and renews it more often than the page loads the overviews.
   const failover = useApi('failover', session.in_cluster ? 'cluster/failover' : undefined, useRound(10000)).data;
-  const offline = (failover?.nodes ?? []).filter(({online}) => !online).map(({node}) => node);
-  const agents = useApi('cluster', 'cluster', `${useRound(60000)} ${live.news} ${offline}`);
+  const agents = useApi('cluster', 'cluster', `${useRound(60000)} ${live.news} ${offlineOf(failover?.nodes)}`);
+  const offline = [...new Set([...offlineOf(failover?.nodes), ...offlineOf(agents.data?.nodes)])];
   const {cluster, nodes: answered, problem} = useCluster({live, session}, offline.join());
   const nodes = answered?.filter(({overview}) => !offline.includes(overview.node));
   const guests = nodes?.flatMap((node) => node.guests);

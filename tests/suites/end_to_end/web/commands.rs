@@ -155,7 +155,7 @@ fn a_container_that_kept_its_growth_can_be_released_again() {
         &mut play,
         "{select: {vms: [204]}, vms: {204: {memory: {max: 200%}}}}",
     );
-    play.shell("load 204 memory 2500MiB");
+    play.shell("load 204 memory 2.5GiB");
     until(
         &mut play,
         &format!("{size} | grep -qvx '{}'", configured.trim()),
@@ -167,7 +167,7 @@ fn a_container_that_kept_its_growth_can_be_released_again() {
     browser.click("Close");
     browser.says("instead of the configured");
 
-    play.shell("load 204 memory 300MiB && sleep 5");
+    play.shell("load 204 memory 0.3GiB && sleep 5");
     browser.click("Release…");
     browser.click("Release 1 guest");
     browser.says("Finished: 1 done");

@@ -275,7 +275,7 @@ window.fetch = async (path, request) => {
   if (!path.endsWith('/node') || !response.ok) return response;
   const {data} = await response.json();
   const vm = data.vms.find(({vmid}) => vmid == 101);
-  vm.owners_memory = 8192;
+  vm.configured_memory = 8192;
   Object.assign(vm.memory, {allocation: 5120, reason: {code: 'lends', original: {memory: 8192}}});
   return new Response(JSON.stringify({data}), {headers: response.headers});
 };

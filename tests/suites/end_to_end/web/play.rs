@@ -296,9 +296,7 @@ fn a_cluster_opens_on_its_failover_and_the_guests_of_all_nodes_make_it_possible(
     browser.says("Managed guests");
     play.shell("power off pve3");
     browser.says("is offline");
-    assert!(
-        !browser.text().contains("21 guests"),
-        "the guests of that node are still listed"
-    );
+    let text = browser.text();
+    assert!(!text.contains("21 guests"), "{text}");
     play.end();
 }

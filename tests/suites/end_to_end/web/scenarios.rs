@@ -215,8 +215,11 @@ fn root_pauses_the_node_mends_the_configuration_and_sees_the_agent_restart() {
     let write = |text: &str| browser.write_into_the_editor(text);
     write("check_intervall: 2s\n");
     browser.says("Line 1");
+    browser.says("check_intervall");
     write("check_interval: 2s\n");
-    eventually("the fault is gone", || !browser.text().contains("Line 1"));
+    eventually("the fault is gone", || {
+        !browser.text().contains("check_intervall")
+    });
     browser.click("Save");
     eventually("the file is written", || {
         let file = site.node.path("etc/pve/vm-autoscale/config.yaml");
