@@ -167,10 +167,11 @@ fn a_container_that_kept_its_growth_can_be_released_again() {
     browser.click("Close");
     browser.says("instead of the configured");
 
-    play.shell("load 204 memory 0.3GiB && sleep 5");
+    // The load falls by 100 MiB a second.
+    play.shell("load 204 memory 0.3GiB && sleep 25");
     browser.click("Release…");
     browser.click("Release 1 guest");
-    browser.says("Finished: 1 done");
+    browser.says("Finished: 1 done.");
     until(
         &mut play,
         &format!("{size} | grep -qx '{}'", configured.trim()),
