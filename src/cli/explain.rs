@@ -181,11 +181,6 @@ fn text_with(
     let mut lines = agent_warnings(state, now);
     lines.extend(quorum_problem(&state.quorate));
     lines.extend(steps(state, |other| other == vm.vmid));
-    lines.push(format!(
-        "{} {} ({}) on {}, decided {age} ago",
-        vm.kind, vm.vmid, vm.name, vm.node
-    ));
-    lines.extend(size::lines(vm, configured, changes));
     let own = state.problems.iter().filter(|p| p.vm == Some(vm.vmid));
     // The lines of a resource at its limit say the same as its problem.
     let own = own.filter(|problem| match Problem::from(problem.what.clone()) {
@@ -195,6 +190,11 @@ fn text_with(
         _ => true,
     });
     lines.extend(own.map(|problem| format!("Problem: {}", problem.why)));
+    lines.push(format!(
+        "{} {} ({}) on {}, decided {age} ago",
+        vm.kind, vm.vmid, vm.name, vm.node
+    ));
+    lines.extend(size::lines(vm, configured, changes));
     lines.extend(override_lines(vm, now));
     for resource in [&vm.cpu, &vm.memory] {
         lines.push(String::new());

@@ -8,13 +8,14 @@ use hyper::Method;
 use serde::Serialize;
 use serde_json::json;
 
+use super::each_guest::for_each_guest;
 use super::limits::{from_ends, limits, reversed, size};
 use super::output::OutputFormat;
 use super::prepare::may_set_ceilings;
 use super::selection::{SelectedGuest, Selection};
 use super::{
-    CommandResult, Exit, Failure, agent, block_on, etc_pve, for_each_guest, print_stderr,
-    print_wrapped, read_active_settings, show,
+    CommandResult, Exit, Failure, agent, block_on, etc_pve, print_stderr, print_wrapped,
+    read_active_settings, show,
 };
 use crate::diagnose::{measure, unknown_profile};
 use vm_autoscale_api::Managed;
@@ -109,14 +110,14 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         failures,
     };
     let is_alone = may_ask(args) || args.prepare && may_set_ceilings(layout);
-    let results = for_each_guest(&selected.here, is_alone, |guest| {
-        let managed = opt_in(args, layout, guest)?;
-        // Each `qm set` takes about a second, so the lines show the progress.
-        if format == OutputFormat::Text {
-            print_wrapped(&managed::among_many(&guest.to_string(), &managed));
+    // Each `qm set` takes about a second, so the lines show the progress.
+    let print = |guest: &SelectedGuest, result: &Result<_, Failure>| {
+        if let (Ok(managed), OutputFormat::Text) = (result, format) {
+            print_wrapped(&managed::among_many(&guest.to_string(), managed));
         }
-        Ok::<_, Failure>(managed)
-    });
+    };
+    let manage = |guest: &SelectedGuest| opt_in(args, layout, guest);
+    let results = for_each_guest(&selected.here, is_alone, manage, print);
     for (guest, managed) in selected.here.iter().zip(results) {
         match managed {
             Ok(managed) => result.guests.push(managed),

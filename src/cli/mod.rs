@@ -8,6 +8,7 @@ mod backtest;
 pub mod check_config;
 pub mod completions;
 mod doctor;
+mod each_guest;
 mod etc_pve;
 mod explain;
 mod help;
@@ -402,20 +403,6 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         print_stderr(remedy);
     }
     exit.into()
-}
-
-/// The results of `work` for all `guests`, in their order. Several run at once, unless each must run alone.
-fn for_each_guest<G: Sync, R: Send>(
-    guests: &[G],
-    is_alone: bool,
-    work: impl Fn(&G) -> R + Sync,
-) -> Vec<R> {
-    let threads = if is_alone {
-        1
-    } else {
-        crate::commands::GUESTS_AT_ONCE
-    };
-    vm_autoscale_host::map_in_threads(guests, threads, work)
 }
 
 /// Runs `work` on a runtime of its own and waits for the result.

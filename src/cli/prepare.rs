@@ -6,11 +6,11 @@ use hyper::Method;
 use serde::Serialize;
 use serde_json::json;
 
+use super::each_guest::for_each_guest;
 use super::output::OutputFormat;
 use super::selection::{SelectedGuest, Selection};
 use super::{
-    CommandResult, Exit, Failure, agent, block_on, for_each_guest, print_stderr,
-    read_active_settings, show,
+    CommandResult, Exit, Failure, agent, block_on, print_stderr, read_active_settings, show,
 };
 use crate::commands::{NodeLock, PrepareOrder, offline};
 use vm_autoscale_api::Prepared;
@@ -150,9 +150,8 @@ fn prepare_all(
         return Ok(previews.into_iter().map(|preview| Ok(preview?)).collect());
     }
     let is_alone = args.offline || args.deflate_on_oom || !args.undo && may_set_ceilings(layout);
-    Ok(for_each_guest(guests, is_alone, |guest| {
-        prepare(args, layout, guest)
-    }))
+    let prepare_one = |guest: &SelectedGuest| prepare(args, layout, guest);
+    Ok(for_each_guest(guests, is_alone, prepare_one, |_, _| {}))
 }
 
 /// Whether a preparation can set a memory ceiling. That counts the ceilings of the other VMs, so it must wait for the one before it.

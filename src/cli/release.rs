@@ -15,12 +15,13 @@ use hyper::Method;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::each_guest::for_each_guest;
 use super::output::OutputFormat;
 use super::selection::{Selected, SelectedGuest, Selection};
 use super::status::read_state;
 use super::{
-    CommandResult, Exit, Failure, agent, block_on, etc_pve, for_each_guest, other_nodes,
-    print_stderr, print_wrapped, show, words,
+    CommandResult, Exit, Failure, agent, block_on, etc_pve, other_nodes, print_stderr,
+    print_wrapped, show, words,
 };
 use crate::commands::offline::ToRelease;
 use crate::commands::{NodeLock, offline};
@@ -318,11 +319,13 @@ fn release_many(
         } else {
             request_remote_release(vm, kind, args.force, offline, layout).map(Progress::Ended)
         };
-        // A person sees each result at once. A program gets one list at the end.
-        if let (Ok(Progress::Ended(result)), OutputFormat::Text) = (&result, format) {
+        (vm, kind, result)
+    };
+    // A person sees the progress. A program gets one list at the end.
+    let print = |_: &ToRelease, (_, _, result): &(VmId, GuestKind, Result<Progress, Failure>)| {
+        if let (Ok(Progress::Ended(result)), OutputFormat::Text) = (result, format) {
             print_wrapped(&result.text(false));
         }
-        (vm, kind, result)
     };
     if stops_all && guests.iter().filter(|guest| guest.node == node).count() > 1 {
         stop::begin(layout);
@@ -332,7 +335,7 @@ fn release_many(
     guests.sort_by_key(turn);
     let turns = guests.chunk_by(|a, b| turn(a) == turn(b));
     let results = Vec::from_iter(
-        turns.flat_map(|guests| for_each_guest(guests, offline.is_some(), release_one)),
+        turns.flat_map(|guests| for_each_guest(guests, offline.is_some(), release_one, print)),
     );
     if stops_all {
         stop::end(layout);

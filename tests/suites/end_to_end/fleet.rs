@@ -58,15 +58,12 @@ fn only_the_starved_vm_of_an_ordinary_node_needs_attention() {
     // The guests that were opted in after VM 117 get their minute too.
     crate::support::pause(Duration::from_secs(65).saturating_sub(opted_in.elapsed()));
     daemon.eventually("the problem is shown", |state| state["problems"].is_array());
-    insta::assert_snapshot!("status", next_steps(&screen(&node, "status", 3)));
-    let wide = node.wide_status();
-    let resting = wide.lines().find(|line| line.contains("shop-web")).unwrap();
-    assert!(resting.contains("memory: keeps its 8 GiB"), "{wide}");
-    let without_balloon = wide
-        .lines()
-        .find(|line| line.contains("terraformed"))
-        .unwrap();
-    assert!(without_balloon.contains(" ?/8 "), "{wide}");
+    let status = screen(&node, "status", 3);
+    insta::assert_snapshot!("status", next_steps(&status));
+    let plain = "Without a range, at their configured sizes:";
+    assert_eq!(status.matches(plain).count(), 1, "{status}");
+    let resting = screen(&node, "explain 101", 0);
+    assert!(resting.contains("keeps its 8 GiB"), "{resting}");
     let doctor = screen(&node, "doctor --all", 3);
     let findings = doctor
         .lines()

@@ -71,6 +71,10 @@ impl Reason {
             }
             Self::KeepsSize { .. } => format!("the {guest} needs more and is below its maximum"),
             Self::Reclaimable { .. } => format!("the {guest} needs more, or the node's free capacity changes"),
+            Self::AtMax { is_ceiling: true, .. } if kind == GuestKind::Qemu => format!(
+                "the VM has `prepare: true` and a higher {}.max, and is power cycled",
+                resource.key()
+            ),
             Self::AtMax { is_ceiling: true, .. } => format!(
                 "{}, if {}.max allows the new size (`vm-autoscale check-config --vm {vm}`)",
                 higher_ceiling(kind, resource),

@@ -113,7 +113,7 @@ fn two_limits_and_a_power_cycle_let_the_fleet_grow_and_all_of_it_is_undone() {
     run(&node, "manage --all");
     run(&node, "prepare --all --yes");
     let status = node.agent(["status"]).stdout;
-    assert!(status.contains("a crash"), "{status}");
+    assert!(status.contains("A crash"), "{status}");
     vms().for_each(|vm| power_cycle(&node, vm));
     // The statistics of its new balloon device show that VM 109 runs Linux.
     eventually("only the memory of VM 109 is left to prepare", || {

@@ -22,20 +22,17 @@ fn guests_of_the_configuration_stay_released_after_a_restart_until_manage() {
     let untouched = node.conf(102);
     let daemon = node.daemon();
     crate::hand::applied(&daemon, 101, "cpu");
-    let text = node.agent(["release", "--all"]).succeeded().stdout;
-    // Each guest appears when its release has ended.
-    let mut rest = text.clone();
-    for guest in [
-        "VM 101 is no longer managed.\n  ran: qm set 101 --vcpus 1\n",
-        "VM 102 is no longer managed.\n",
-        "VM 103 is no longer managed.\n  ran: qm set 103 --delete tags\n",
-    ] {
-        assert!(rest.contains(guest), "{text}");
-        rest = rest.replacen(guest, "", 1);
-    }
     assert_eq!(
-        rest,
-        "\n3 guests released.\nThe guests of select.vms stay released until `vm-autoscale manage`.\n"
+        node.agent(["release", "--all"]).succeeded().stdout,
+        "VM 101 is no longer managed.
+  ran: qm set 101 --vcpus 1
+VM 102 is no longer managed.
+VM 103 is no longer managed.
+  ran: qm set 103 --delete tags
+
+3 guests released.
+The guests of select.vms stay released until `vm-autoscale manage`.
+"
     );
     manages(&daemon, &[]);
     daemon.crash();
