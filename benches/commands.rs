@@ -20,7 +20,7 @@ select: {vms: [\"100-9999\"]}
 profiles: {default: {cpu: {max: 200%}, memory: {max: 200%}}}
 ";
 /// A command that takes longer is ended.
-const LIMIT: Duration = Duration::from_secs(120);
+const LIMIT: Duration = Duration::from_secs(300);
 
 const READING: [&str; 16] = [
     "status",
@@ -83,8 +83,17 @@ fn main() {
     let daemon = node.daemon_of(&agent);
     daemon.eventually("the agent runs", |_| true);
     time_command(&node, &agent, "prepare --all --yes");
-    for id in ids {
-        node.qm(["start", &id.to_string()]).succeeded();
+    let qm = node.path("usr/sbin/qm");
+    for some in Vec::from_iter(ids).chunks(25) {
+        let start = |id: &u32| {
+            Command::new(&qm)
+                .args(["start", &id.to_string()])
+                .spawn()
+                .unwrap()
+        };
+        for mut started in Vec::from_iter(some.iter().map(start)) {
+            assert!(started.wait().unwrap().success());
+        }
     }
     // The guests boot, and the agent tests their devices.
     pause(Duration::from_secs(40));

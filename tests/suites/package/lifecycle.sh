@@ -147,7 +147,12 @@ note_calls() {
 # Removes the package on a terminal, with the answer $1.
 remove_on_terminal() {
   local remove="unshare --mount --pid --fork --mount-proc=$root/proc chroot $root apt-get remove -qy vm-autoscale"
-  echo "$1" | env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin TERM=dumb script -qec "$remove" /dev/null
+  : >"$work/terminal"
+  # apt discards what is typed before the question.
+  {
+    timeout 60 sh -c 'until grep -q Y/n "$0"; do sleep 0.1; done' "$work/terminal"
+    echo "$1"
+  } | env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin TERM=dumb script -qfec "$remove" "$work/terminal"
 }
 
 it_releases_and_undoes_on_removal_without_a_terminal() {

@@ -63,13 +63,13 @@ fn assert_no_warning(daemon: &Daemon) {
 #[ignore = "needs QEMU, busybox, cpio, and a kernel and Debian in target/guest"]
 fn the_test_of_the_readme_makes_the_memory_grow() {
     let turn = turn_of_debian();
-    let (_node, daemon, mut guest) = quick_start(&turn, 1024, "pc");
+    let (_node, daemon, mut guest) = quick_start(&turn, 2048, "pc");
     let size = guest.meminfo("MemTotal");
     let mut lines = include_str!("../../../README.md").lines();
     let test = lines.find(|line| line.starts_with("perl -e")).unwrap();
-    guest.run(&test.replace(" 5000 ", " 1280 "));
+    guest.run(&test.replace(" 5000 ", " 2560 "));
     eventually("the program has all of its memory", || {
-        guest.meminfo("AnonPages") >= 1280
+        guest.meminfo("AnonPages") >= 2560
     });
     assert_eq!(guest.oom_kills(), 0);
     println!("{size} → {} MiB", guest.meminfo("MemTotal"));
