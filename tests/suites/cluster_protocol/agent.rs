@@ -84,7 +84,7 @@ impl Agent {
             quorate,
             vms: vms.clone(),
             notes: std::mem::take(&mut self.notes),
-            report: AgentReport::new("0.1.0", self.started, "same".to_owned(), None),
+            report: hourly_report(self.started),
         };
         for (vm, verified) in self
             .verified
@@ -335,3 +335,10 @@ pub(crate) fn view(
 
 /// The CPU allocation that the facts record.
 pub(crate) const CPU: Resource = Resource::Cpu;
+
+/// The report of an agent that writes it once an hour, so that reports do not hide the writes of the protocol.
+pub(crate) fn hourly_report(started: Moment) -> AgentReport {
+    let mut report = AgentReport::new("1.0.0", started, "same".to_owned(), None);
+    report.set_interval(Duration::from_secs(3600));
+    report
+}

@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use vm_autoscale::daemon::learn_from_cluster;
-use vm_autoscale_cluster::{
-    AgentReport, AppliedChange, Member, Round, View, authorize, record_intent,
-};
+use vm_autoscale_cluster::{AppliedChange, Member, Round, View, authorize, record_intent};
 use vm_autoscale_decide::{Learned, VmLearned};
 use vm_autoscale_model::{
     Amount, Change, ChangeResult, Method, Moment, NodeName, Outcome, Reading, Reason, Source, VmId,
@@ -70,7 +68,7 @@ impl Pair {
             quorate: true,
             vms: BTreeMap::from([(vm(), seen)]),
             notes: note.into_iter().collect(),
-            report: AgentReport::new("0.1.0", self.now(node), "same".to_owned(), None),
+            report: crate::agent::hourly_report(self.now(node)),
         };
         self.members[node]
             .round(&Handle { world, node }, round)

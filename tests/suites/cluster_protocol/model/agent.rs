@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use vm_autoscale::daemon::learn_from_cluster;
-use vm_autoscale_cluster::{AgentReport, AppliedChange, Member, Round, authorize, record_intent};
+use vm_autoscale_cluster::{AppliedChange, Member, Round, authorize, record_intent};
 use vm_autoscale_decide::{self as decide, Learned, VmLearned};
 use vm_autoscale_model::{Amount, Change, ChangeResult, Outcome, Reading, Settings, Source};
 use vm_autoscale_observe::Readings;
@@ -254,7 +254,7 @@ fn round(
         quorate: sight.writable,
         vms: vms.clone(),
         notes: mind.notes.clone(),
-        report: AgentReport::new("model", time(0), "same".to_owned(), None),
+        report: crate::agent::hourly_report(time(0)),
     };
     let hand = ModelFiles::new(around.shared, node, answers, mutation);
     let found = member.round(&hand, round);
