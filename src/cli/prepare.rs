@@ -145,8 +145,8 @@ fn prepare_all(
 ) -> Result<Vec<Result<Prepared, Failure>>, Failure> {
     if !args.writes() {
         // Showing the settings needs no agent.
-        let orders = guests.iter().map(|guest| order(args, guest)).collect();
-        let previews = block_on(offline::show_preparations(layout, orders))??;
+        let requests = guests.iter().map(|guest| order(args, guest)).collect();
+        let previews = block_on(offline::show_preparations(layout, requests))??;
         return Ok(previews.into_iter().map(|preview| Ok(preview?)).collect());
     }
     let is_alone = args.offline || args.deflate_on_oom || !args.undo && may_set_ceilings(layout);

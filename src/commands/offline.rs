@@ -329,15 +329,15 @@ pub(crate) async fn still_reduced_vms(
     Ok(reduced)
 }
 
-/// What `prepare` would do for each of `orders`.
+/// The preview of `prepare` for each request. It changes no guest.
 pub(crate) async fn show_preparations(
     layout: &Layout,
-    orders: Vec<PrepareOrder>,
+    requests: Vec<PrepareOrder>,
 ) -> Result<Vec<Result<Prepared, String>>, OfflineError> {
     let settings = cluster::read_active_settings::<notify::Settings>(layout)?.settings;
     let mut context = context(layout, settings)?;
     context.files = context.files.for_one_pass();
-    let previews = stream::iter(orders).map(|order| prepare::prepare(&context, order, true));
+    let previews = stream::iter(requests).map(|request| prepare::prepare(&context, request, true));
     let previews = previews.buffered(GUESTS_AT_ONCE);
     Ok(previews
         .map(|preview| preview.map_err(|problem| problem.message))
