@@ -245,7 +245,15 @@ fn a_release_unplugs_what_the_guest_does_not_need() {
     reload(&node, &daemon, &FILE.replace("down: 3s", "down: 1h"));
     node.fall();
     daemon.eventually("the need is low", |state| {
-        state["vms"][0]["memory"]["need"].as_f64() < Some(2000.0)
+        let need = state["vms"][0]["memory"]["need"].as_f64();
+        need.is_some_and(|need| need < 2000.0)
+    });
+    // A fall right after a fast rise looks like an OOM kill, and the VM grows once more. A release counts memory as needed until the
+    // guest's statistics have it.
+    eventually("the statistics are newer than the last plug", || {
+        let plugged = node.vm(101).plugged_mib;
+        pause(std::time::Duration::from_secs(3));
+        node.vm(101).plugged_mib == plugged
     });
     node.agent(["release", "101"]).succeeded();
     eventually("the memory is unplugged", || node.vm(101).plugged_mib < 64);
