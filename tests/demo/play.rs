@@ -34,18 +34,17 @@ runs, but manages no guest yet. This machine is not touched.
   vm-autoscale report            which guests are too small or too large
   vm-autoscale backtest --all    what the agent would have done
   vm-autoscale trends 118        the need of one guest over time
-  vm-autoscale manage --all      let the agent scale them; `release` undoes it
+  vm-autoscale report 117        the lines of the file that let one VM grow
   vm-autoscale top               need and allocation, live
   vm-autoscale ledger --by pool --month last       a generated bill
   vm-autoscale --help            all commands, such as status, explain, doctor
-  load 101 cpu 6                 VM 101 needs 6 cores from now on
-  load 105 memory 6GiB           the programs in VM 105 take 6 GiB
+  load 117 cpu 4                 VM 117 needs 4 cores from now on
+  load 117 memory 6GiB           the programs in VM 117 take 6 GiB
   load                           the load and the size of each guest
   qm config 101                  Proxmox VE's own commands: qm, pct, pvesh
 
 The agent's configuration: $PVE_SIM_ROOT/etc/pve/vm-autoscale/config.yaml
-                           (`vm-autoscale -h` has an example of a range;
-                           `systemctl reload vm-autoscale` after a change)
+                           (`systemctl reload vm-autoscale` after a change)
 The agent's journal:       $PVE_SIM_ROOT/var/lib/pve-sim/agent.log
 `exit` ends everything. `pve-sim play --page` also serves the web page.
 ";
