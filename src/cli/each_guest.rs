@@ -1,10 +1,11 @@
 //! Runs a command for many guests at once.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use crate::commands::GUESTS_AT_ONCE;
 use vm_autoscale_host::map_in_threads;
+use vm_autoscale_model::lock;
 
 /// The results of `work` for all `guests`, in their order. Several run at once, unless each must run alone. `report` gets a result as
 /// soon as all earlier ones are there.
@@ -19,13 +20,12 @@ pub(super) fn for_each_guest<G: Sync, R: Send>(
     let results = Mutex::new((Vec::new(), BTreeMap::new()));
     map_in_threads(&numbered, threads, |&(number, guest)| {
         let result = work(guest);
-        let (reported, early) = &mut *results.lock().unwrap_or_else(PoisonError::into_inner);
+        let (reported, early) = &mut *lock(&results);
         early.insert(number, (guest, result));
         while let Some((guest, result)) = early.remove(&reported.len()) {
             report(guest, &result);
             reported.push(result);
         }
     });
-    let (reported, _) = results.into_inner().unwrap_or_else(PoisonError::into_inner);
-    reported
+    std::mem::take(&mut lock(&results).0)
 }
