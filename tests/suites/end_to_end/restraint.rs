@@ -40,10 +40,11 @@ fn the_unused_lead_of_a_vm_goes_to_its_neighbour_and_the_journal_adds_up() {
         vm.balloon_mib > 5000 && vm.total_mib - vm.available_mib > 3000.0
     });
 
-    node.set_load(102, |load| load.memory_mib = ramp(2000.0, 6500.0, 100.0));
+    // The size of the lead depends on timing. This load does not fit beside the smallest one.
+    node.set_load(102, |load| load.memory_mib = ramp(2000.0, 7600.0, 100.0));
     eventually("the neighbour has its memory", || {
         let vm = node.vm(102);
-        vm.oom_kills > 0 || vm.total_mib - vm.available_mib > 6500.0
+        vm.oom_kills > 0 || vm.total_mib - vm.available_mib > 7600.0
     });
     assert_eq!([101, 102].map(|id| node.vm(id).oom_kills), [0, 0]);
     assert!(node.vm(101).balloon_target_mib < 4700);
