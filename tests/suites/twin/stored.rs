@@ -35,6 +35,15 @@ fn a_repair_of_shares_takes_back_what_auto_ballooning_gave() {
     assert_lacks("shares-deleted-after-release", &[Kind::CommandOvercommits]);
 }
 
+/// The growth of a neighbour holds the node above the target of pvestatd, which shrinks the VM while it needs most of its memory.
+#[test]
+fn an_auto_ballooned_vm_gets_its_memory_back_during_a_pause_beside_growth() {
+    assert_lacks(
+        "pause-beside-growth",
+        &[Kind::KillWithoutRange, Kind::KillAtPvestatdTarget],
+    );
+}
+
 #[test]
 fn a_command_during_a_restart_commits_no_memory_twice() {
     for name in ["rightsize-beside-power-cycle", "release-during-reboot"] {

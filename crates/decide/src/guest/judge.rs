@@ -272,7 +272,13 @@ impl Evaluation<'_> {
             Some(size) => above_configured().map_or(size, |()| to),
             None => above_configured().map(|()| to)?,
         };
-        live::check_raise(vm, method, (to, at_once), state, self.snapshot, self.now)?;
+        // Also during a pause, a guest gets back what the agent has taken, and what pvestatd takes while other guests have growth.
+        // `check_growth` forbids any more.
+        let pays_for_growth = self.node.has_growth && vm.memory.auto_ballooning().can_lower();
+        if !state.balloon.is_agents(vm) && !pays_for_growth {
+            live::check_pause(self.snapshot)?;
+        }
+        live::check_raise(vm, method, (to, at_once), state, self.now)?;
         Ok(to)
     }
 

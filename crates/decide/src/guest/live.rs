@@ -59,13 +59,8 @@ pub(super) fn check_raise(
     method: &UsableMethod,
     (to, under_pressure): (Size, bool),
     state: &ResourceLearned,
-    snapshot: &Snapshot,
     now: Moment,
 ) -> Result<(), Reason> {
-    // A guest gets back what the agent has taken, also during a pause. `check_growth` forbids any more.
-    if !state.balloon.is_agents(vm) {
-        check_pause(snapshot)?;
-    }
     let runs_out = is_running_out(vm, method, state);
 
     let running = vm
