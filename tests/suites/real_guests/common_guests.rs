@@ -98,7 +98,9 @@ fn a_guest_that_has_worked_with_files_while_grown_is_reclaimed() {
         "perl -e '{files}'; head -c 300M /dev/vda >/dev/null; kill $jobs"
     ));
     let grown = guest.meminfo("MemTotal");
-    reload(&node, &daemon, &format!("{}{NO_WAITING}", readme_file()));
+    // The VM keeps its vCPUs: QEMU 7.2 in software emulation tends to crash some time after a vCPU has left.
+    let file = readme_file().replace("cpu: {max", "cpu: {min: 200%, max");
+    reload(&node, &daemon, &format!("{file}{NO_WAITING}"));
     eventually("memory is reclaimed", || {
         guest.meminfo("MemTotal") < size - 512
     });
