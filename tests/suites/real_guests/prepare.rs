@@ -50,13 +50,13 @@ fn a_guest_with_four_times_its_memory_as_the_ceiling_loses_nothing() {
         .without("balloon")
         .cores(1)
         .memory(1024);
-    let (before, prepared) = boot(&turn, &vm, "{max: 400%}");
+    let (before, prepared) = boot(&turn, &vm, "{max: 400%, method: balloon}");
     assert!(
         prepared.config().contains("memory: 4096\n"),
         "{}",
         prepared.config()
     );
-    let (after, _) = boot(&turn, &prepared, "{max: 400%}");
+    let (after, _) = boot(&turn, &prepared, "{max: 400%, method: balloon}");
     println!("CPUs and MiB: {before:?}, then {after:?}");
     assert!(
         after.0 == before.0 && after.1 >= before.1,
