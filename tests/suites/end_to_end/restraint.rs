@@ -40,7 +40,7 @@ fn the_unused_lead_of_a_vm_goes_to_its_neighbour_and_the_journal_adds_up() {
         vm.balloon_mib > 5000 && vm.total_mib - vm.available_mib > 3000.0
     });
 
-    // The size of the lead depends on timing. This load does not fit beside the smallest one.
+    // The lead of VM 101 depends on timing, so VM 102 takes enough to need even a small lead.
     node.set_load(102, |load| load.memory_mib = ramp(2000.0, 7600.0, 100.0));
     eventually("the neighbour has its memory", || {
         let vm = node.vm(102);

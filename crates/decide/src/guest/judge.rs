@@ -273,7 +273,7 @@ impl Evaluation<'_> {
             None => above_configured().map(|()| to)?,
         };
         // Also during a pause, a guest gets back what the agent has taken, and what pvestatd takes while other guests have growth.
-        // `check_growth` forbids any more.
+        // `check_growth` keeps it within its configured size during the pause.
         let pays_for_growth = self.node.has_growth && vm.memory.auto_ballooning().can_lower();
         if !state.balloon.is_agents(vm) && !pays_for_growth {
             live::check_pause(self.snapshot)?;
