@@ -76,6 +76,31 @@ fn an_auto_ballooned_vm_loses_its_minimum_so_that_a_copy_boots_with_all_memory()
 }
 
 #[test]
+fn a_paused_agent_raises_only_the_auto_ballooned_vm_in_need_and_leaves_its_file() {
+    let reduced = |id| ordinary(id).balloon(2048);
+    // pvestatd returns nothing in the time of this test.
+    let shape = |scenario: &mut Scenario| scenario.ballooning.every_s = 3600.0;
+    let node = Node::shaped(shape, [reduced(101), reduced(102)]);
+    node.write_config("");
+    node.agent(["pause", "--offline"]).succeeded();
+    let daemon = node.daemon();
+    daemon.eventually("the need is known", |state| {
+        state["vms"][0]["memory"]["need"].is_number()
+    });
+    let idle_size = node.vm(102).balloon_target_mib;
+    assert!(idle_size < 2300);
+
+    node.set_load(101, |load| load.memory_mib = 1600.0.into());
+    eventually("the VM in need has more", || {
+        node.vm(101).balloon_mib > 2500
+    });
+    daemon.says("VM 101 (vm101): balloon 2");
+    assert_eq!(node.vm(101).oom_kills, 0);
+    assert_eq!(node.vm(102).balloon_target_mib, idle_size);
+    assert!(node.conf(101).contains("balloon: 2048\n") && !node.conf(101).contains("shares"));
+}
+
+#[test]
 fn pvestatd_does_not_cancel_the_shrink_of_a_locked_vm() {
     let shape = |scenario: &mut Scenario| {
         (scenario.node.memory_mib, scenario.node.base_memory_mib) = (10 * 1024, 2048);

@@ -272,10 +272,11 @@ impl Evaluation<'_> {
             Some(size) => above_configured().map_or(size, |()| to),
             None => above_configured().map(|()| to)?,
         };
-        // Also during a pause, a guest gets back what the agent has taken, and what pvestatd takes while other guests have growth.
-        // `check_growth` keeps it within its configured size during the pause.
-        let pays_for_growth = self.node.has_growth && vm.memory.auto_ballooning().can_lower();
-        if !state.balloon.is_agents(vm) && !pays_for_growth {
+        // Also during a pause, a guest gets back what the agent has taken, and what it needs of the memory that pvestatd has taken.
+        // `check_growth` forbids more than its configured size.
+        let is_squeezed = vm.memory.auto_ballooning().can_lower()
+            && (at_once || live::is_running_out(vm, method, state));
+        if !state.balloon.is_agents(vm) && !is_squeezed {
             live::check_pause(self.snapshot)?;
         }
         live::check_raise(vm, method, (to, at_once), state, self.now)?;
