@@ -129,6 +129,8 @@ fn size_before_edit(
     state: &ResourceLearned,
 ) -> Option<LiveSize> {
     let (size, lowered) = state.balloon.lowered_by_others(vm)?;
+    // A balloon that was still inflating to that size is above it, and only a raise stops a balloon.
+    let size = size.max(method.position_for(method.allocation).to_mib());
     let configured = &vm.configured_options;
     let is_ours = vm.memory.balloon.shares == Some(0)
         && (configured.shares != Some(0) || configured.before_prepare.has_set_shares);
