@@ -33,7 +33,7 @@ mod usage;
 
 pub use engine::plan;
 pub use gates::{is_tight, least_memory, memory_margin, oldest_reading};
-pub use learned::{LEARNED_MAX, Learned, VmLearned};
+pub use learned::{BALLOON_STEP, LEARNED_MAX, Learned, VmLearned};
 pub use node::overcommit::{ENOUGH_SWAP, safe_overcommit};
 
 /// A single step of the need below this is no rise.

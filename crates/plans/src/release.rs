@@ -9,7 +9,7 @@ use vm_autoscale_cluster::restore::{
 use vm_autoscale_cluster::{
     OwnedConfig, SharedFiles, VmFacts, restore_command_from_notes, unknown_line,
 };
-use vm_autoscale_decide::least_memory;
+use vm_autoscale_decide::{BALLOON_STEP, least_memory};
 use vm_autoscale_model::{
     Actor, AutoBallooning, ConfiguredOptions, GuestKind, Method, Mib, OutcomeCause, Power,
     ReleaseWarning, Released, Selection, Settings, SizeOption, VmId, pressure_margin,
@@ -132,7 +132,7 @@ impl Release {
         })
     }
 
-    /// Whether the file or the balloon of a VM has less than `size`.
+    /// Whether the file of a VM has less than `size`, or its balloon at least a step less.
     fn is_reduced<F>(&self, inputs: &Inputs<'_, F>, size: Mib) -> Result<bool, Refusal> {
         let config = &inputs.guest.config;
         if self.has_lacked_memory || size > config.memory_given() {
@@ -146,7 +146,9 @@ impl Release {
             let unknown = format!("it is unknown whether the VM has its configured {size} ({why})");
             return Err(format!("{unknown}; --force does not check that").into());
         }
-        Ok(readings.allocated().is_some_and(|has| has + Mib(1) < size))
+        Ok(readings
+            .allocated()
+            .is_some_and(|has| has + BALLOON_STEP <= size))
     }
 
     /// Plugs DIMMs first, because Proxmox VE refuses a balloon above the memory.

@@ -30,8 +30,8 @@ use vm_autoscale_model::{
     OutcomeCause, Reason, ReclaimCause, Resource, SetBy, Size, VmView,
 };
 
-/// The file of a VM that is back at its configured size has that value, which is less than a step of the balloon away.
-const WHOLE_STEP: u64 = 64;
+/// The agent moves a balloon in these steps. A VM that is back at its configured size can rest less than one step away from it.
+pub const BALLOON_STEP: Mib = Mib(64);
 
 /// See the table above. Only the target is stored.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -463,7 +463,7 @@ impl BalloonState {
                 && size_for_file(vm, target.size)
                     .0
                     .abs_diff(size_at_start(vm).0)
-                    >= WHOLE_STEP,
+                    >= BALLOON_STEP.0,
         })
     }
 }

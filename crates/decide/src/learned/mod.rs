@@ -29,6 +29,7 @@ mod transfer;
 pub(crate) mod virtio_mem;
 
 pub(crate) use backoff::Failures;
+pub use balloon::BALLOON_STEP;
 pub(crate) use balloon::{BalloonState, boots, has_ceiling, size_at_start, size_for_file};
 pub(crate) use cache_growth::CacheReads;
 pub(crate) use manual_edit_hold::ManualEditHold;
