@@ -44,6 +44,31 @@ fn an_auto_ballooned_vm_gets_its_memory_back_during_a_pause_beside_growth() {
     );
 }
 
+/// The other auto-ballooned VMs use little of their memory, so pvestatd would shrink none.
+#[test]
+fn a_vm_without_a_range_keeps_its_size_on_a_node_below_the_ballooning_target() {
+    for name in [
+        "idle-neighbours-of-an-unmanaged-vm",
+        "growth-beside-an-unmanaged-vm",
+    ] {
+        assert_lacks(name, &[Kind::KillWithoutRange, Kind::KillBeyondAgent]);
+    }
+}
+
+#[test]
+fn an_edit_during_a_shrink_squeezes_no_guest() {
+    assert_lacks("old-values-during-a-shrink", &[Kind::EditSqueezes]);
+}
+
+/// The node has the configured sizes, and lacks 9 MiB for the overhead of a ceiling.
+#[test]
+fn a_release_does_not_wait_for_less_than_a_step_of_the_balloon() {
+    assert_lacks(
+        "release-on-a-full-node",
+        &[Kind::ReleaseWaits, Kind::CommandOvercommits],
+    );
+}
+
 #[test]
 fn a_command_during_a_restart_commits_no_memory_twice() {
     for name in ["rightsize-beside-power-cycle", "release-during-reboot"] {

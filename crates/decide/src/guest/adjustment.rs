@@ -254,9 +254,18 @@ impl Evaluation<'_> {
         if self.has_opted_out {
             return None;
         }
-        let pvestatd_size =
-            self.node.pvestatd_share? + vm.configured_options.auto_ballooning().minimum()?.into();
-        Some(pvestatd_size.max((least + TUNING.above_margin).into()))
+        let share = self.node.pvestatd_share?;
+        let equal = share.equal + vm.configured_options.auto_ballooning().minimum()?.into();
+        let size = equal.max((least + TUNING.above_margin).into());
+        if !self.node.sizes_fit || self.has_range {
+            return Some(size);
+        }
+        // A VM without a range goes below its configured size only if pvestatd would really take that memory from another VM.
+        let mut harmless = share.spare + vm.memory.resident.get().unwrap_or_default().into();
+        if share.spare >= Size::ZERO {
+            harmless = harmless.max(vm.memory.balloon.actual.get().unwrap_or_default().into());
+        }
+        Some(size.max(harmless.min(vm.configured_options.most_memory().into())))
     }
 
     /// Whether `resource` is memory, and the node has hardly any left.

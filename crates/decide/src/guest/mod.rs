@@ -87,9 +87,17 @@ pub(crate) struct NodePressure {
     pub(crate) has_growth: bool,
     /// Whether pvestatd keeps memory from managed VMs only, because the agent has given more to others than it would have.
     pub(crate) displaces_auto_ballooned: bool,
-    /// The memory above its `balloon` that pvestatd would give each auto-ballooned VM without the agent. `None` unless such a VM
-    /// did not opt in.
-    pub(crate) pvestatd_share: Option<Size>,
+    /// `None` unless an auto-ballooned VM did not opt in.
+    pub(crate) pvestatd_share: Option<PvestatdShare>,
+}
+
+/// What pvestatd would give to an auto-ballooned VM without the agent.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct PvestatdShare {
+    /// The memory above its `balloon` if all such VMs fill their parts.
+    pub(crate) equal: Size,
+    /// The further memory that a VM can occupy before pvestatd shrinks any. It is negative if unmanaged VMs lack some.
+    pub(crate) spare: Size,
 }
 
 /// Makes one proposal for every selected VM and resource, without regard to the other VMs. A guest that is not selected gets one for

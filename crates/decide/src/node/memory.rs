@@ -23,7 +23,7 @@ use vm_autoscale_model::{
 
 use super::grant::Grant;
 use super::growth::Growth;
-use crate::guest::NodePressure;
+use crate::guest::{NodePressure, PvestatdShare};
 use crate::learned::{BalloonState, Learned};
 use crate::readings::{
     is_starting, pending_growth, pending_release, remaining_changes, running, unselected,
@@ -97,7 +97,7 @@ pub(crate) struct NodeMemory {
     /// The rest of the usual buffer, the last of the ARC, and pvestatd's target. No guest goes below its configured size for it.
     pub(crate) set_aside: Size,
     /// See [`NodePressure::pvestatd_share`].
-    pvestatd_share: Option<Size>,
+    pvestatd_share: Option<PvestatdShare>,
     /// The further memory that the node's usage is expected to take if it goes on rising, or that starting VMs can touch before a
     /// balloon has freed any.
     expected_rise: Size,

@@ -8,6 +8,7 @@ use vm_autoscale_model::{
 };
 
 use super::{Growth, Managed};
+use crate::guest::PvestatdShare;
 use crate::learned::Learned;
 use crate::readings::{running, unselected};
 use crate::tuning::TUNING;
@@ -346,7 +347,7 @@ impl<'a> Terms<'a> {
     }
 
     /// All VMs count with equal `shares` (AutoBalloon.pm: compute_alg1).
-    pub(super) fn pvestatd_share(&self) -> Option<Size> {
+    pub(super) fn pvestatd_share(&self) -> Option<PvestatdShare> {
         let others = self.auto_ballooned()?;
         let mut vms = others.vms;
         let mut shared = Size::from(others.above_minimum) - self.above_target(others);
@@ -357,7 +358,10 @@ impl<'a> Terms<'a> {
                 shared += Size::from(resident) - least.into();
             }
         }
-        Some((shared / f64::from(vms)).max(Size::ZERO))
+        Some(PvestatdShare {
+            equal: (shared / f64::from(vms)).max(Size::ZERO),
+            spare: self.above_reserve - self.for_pvestatd(),
+        })
     }
 
     pub(super) fn cause(&self) -> ReclaimCause {
