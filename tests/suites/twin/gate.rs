@@ -89,6 +89,7 @@ impl Rates {
                     kind,
                     Kind::GrowsWithoutNeed
                         | Kind::KillAtPvestatdTarget
+                        | Kind::KillBeyondAgent
                         | Kind::MakeRoomInVain
                         | Kind::EditToAgentsSize
                         | Kind::AwaitsPowerCycle

@@ -125,6 +125,30 @@ impl Judge {
         first(causes).unwrap_or(HostCause::CachesGrow)
     }
 
+    /// Whether `vm` lacks memory for a reason that the day without the agent does not have, and that the agent must accept.
+    pub(super) fn is_beyond_agent(&self, world: &World<'_>, vm: &Vm<'_>) -> bool {
+        // An overcommitted node has reduced the VM, and no agent has run here since it arrived.
+        let has_not_met_agent =
+            (vm.qemu.as_ref()).is_some_and(|qemu| qemu.is_resumed && qemu.started > self.ran);
+        // The admin has enlarged another VM, which is owed that size. pvestatd takes it from the VMs that it moves.
+        let is_enlarged = |other: &Vm<'_>| {
+            (other.before_rightsize.is_some() || other.has_pending_undo)
+                && other.configured_size > other.guest.memory
+        };
+        let pays_for_resize = vm.is_configured_for_auto_ballooning()
+            && !self.ever_shrunk.contains(&vm.guest.id)
+            && world
+                .vms
+                .iter()
+                .any(|other| other.guest.id != vm.guest.id && other.runs() && is_enlarged(other));
+        // A released VM has overcommitted the node by `deflate-on-oom`. The agent may neither shrink it nor mark it for the OOM killer.
+        let has_taken_more = |other: &Vm<'_>| {
+            let deflates = other.qemu.as_ref().is_some_and(|qemu| qemu.deflates_on_oom);
+            deflates && !other.is_managed() && is_above_size(other)
+        };
+        has_not_met_agent || pays_for_resize || world.vms.iter().any(has_taken_more)
+    }
+
     pub(super) fn guest_cause(
         &self,
         world: &World<'_>,

@@ -16,6 +16,8 @@ pub enum Kind {
     /// The same in a VM that pvestatd has shrunk while it was unmanaged, or the agent was stopped. pvestatd does so above its
     /// target, which the node can reach beside growth that is in use, so this is bounded instead of forbidden.
     KillAtPvestatdTarget,
+    /// The same if no decision of this node's agent can prevent the loss: see `Judge::is_beyond_agent`. It is bounded too.
+    KillBeyondAgent,
     /// A guest that only a pattern selects can use more CPU than the admin has given it.
     CapLifted,
     /// The day has more host kills than without the agent, or as many and more other losses.
@@ -176,6 +178,7 @@ impl Kind {
             | Self::GuestKill(_)
             | Self::LossOnlyWithAgent
             | Self::KillAtPvestatdTarget
+            | Self::KillBeyondAgent
             | Self::WorseDay
             | Self::OwnShrink
             | Self::ShrinksAndGrows

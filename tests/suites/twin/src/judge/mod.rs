@@ -12,7 +12,7 @@
 //!    was taken back leaves nothing behind. No guest loses more than one vCPU that it cannot get back.
 //! 9. A VM that only looks like a prepared one is never changed.
 //! 10. Where the configured sizes fit, the host kills only a guest that is above its own, or can get there by `deflate-on-oom`.
-//! 11. Where they fit, a guest without a range loses no process within its configured size. A pattern lifts no guest's CPU cap.
+//! 11. Where they fit, a guest without a range loses no process within its configured size, if the agent can prevent it. A pattern lifts no guest's CPU cap.
 
 mod administered;
 mod cause;
@@ -22,7 +22,7 @@ mod opted_out;
 mod restored;
 mod scale_ups;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use vm_autoscale_model::{Change, ChangeResult, Reason, Resource};
 
@@ -99,6 +99,8 @@ pub struct Findings {
     pub failures: Vec<Failure>,
     /// Each loss, with its index in `failures`.
     losses: Vec<(Loss, usize)>,
+    /// The indices of those losses that the agent could not prevent.
+    beyond_agent: Vec<usize>,
     pub rises: Vec<Rise>,
     /// The agent's changes and commands, each with its second.
     pub log: Vec<(u32, String)>,
@@ -156,6 +158,7 @@ impl Findings {
                         Kind::GuestKill(GuestCause::AutoBallooning) => {
                             Some(Kind::KillAtPvestatdTarget)
                         }
+                        _ if self.beyond_agent.contains(index) => Some(Kind::KillBeyondAgent),
                         _ => Some(Kind::KillWithoutRange),
                     };
                     if let Some(kind) = kind
@@ -194,11 +197,14 @@ pub(crate) struct Judge {
     stopped: Option<u32>,
     paused: Option<u32>,
     hindered: Option<u32>,
+    /// The last second in which the agent ran.
+    ran: u32,
     /// The last second in which a command committed memory.
     committed: Option<u32>,
     /// The second of the last `make-room` for each guest, and of its last shrink.
     made_room: BTreeMap<u32, u32>,
     shrunk: BTreeMap<u32, u32>,
+    ever_shrunk: BTreeSet<u32>,
     /// The second from which each guest that has opted out could have had its memory back.
     owed_since: BTreeMap<u32, u32>,
     /// The second from which the admin is owed a warning about each guest.
@@ -236,6 +242,9 @@ impl Judge {
             .has(Trouble::AgentDown)
             .then_some(now)
             .or(self.stopped);
+        if !world.has(Trouble::AgentDown) {
+            self.ran = now;
+        }
         self.paused = world.has(Trouble::Pause).then_some(now).or(self.paused);
         self.hindered = is_hindered.then_some(now).or(self.hindered);
         for event in events {
@@ -275,6 +284,11 @@ impl Judge {
                     let what = format!(
                         "guest {id} needs {need} MiB, has {has} and loses {victim:?}; the node has {available} available"
                     );
+                    if self.is_beyond_agent(world, vm) {
+                        self.findings
+                            .beyond_agent
+                            .push(self.findings.failures.len());
+                    }
                     self.lose(world, Loss::Inside(id, victim), kind, what);
                     for rise in &mut self.findings.rises {
                         rise.is_lost |= rise.vm == id
@@ -449,6 +463,7 @@ impl Judge {
         }
         if !change.grows() {
             self.shrunk.insert(id, now);
+            self.ever_shrunk.insert(id);
             return;
         }
         let size = world.largest_size(world.vm(id));

@@ -119,7 +119,7 @@ pub(crate) struct Vm<'a> {
     /// they can replace the admin's own minimum.
     pub(crate) demanded_balloons: Vec<i64>,
     /// The configured size to which the undo of `rightsize` must lead.
-    before_rightsize: Option<i64>,
+    pub(crate) before_rightsize: Option<i64>,
     /// Whether a tool has deleted `shares` while the VM had not opted in.
     pub(crate) lost_shares_unmanaged: bool,
     /// Whether the guest was managed, and the admin has opted it out.
@@ -134,7 +134,7 @@ pub(crate) struct Vm<'a> {
     /// The size of the running VM before an undo of `rightsize` for which the node lacked the memory.
     before_pending_undo: Option<i64>,
     /// Whether the pending `memory` comes from an undo of `rightsize`.
-    has_pending_undo: bool,
+    pub(crate) has_pending_undo: bool,
     /// The file and the configured one at the last [`What::Save`].
     saved: Option<(String, ConfigLines)>,
     /// The snapshots by their seconds.
