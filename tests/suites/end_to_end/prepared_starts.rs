@@ -142,7 +142,8 @@ fn each_clone_of_a_template_gets_the_percentages_of_its_own_size() {
     let template = stock().cores(2).stopped().set("template", 1);
     let node = Node::with([template.set("meta", "creation-qemu=9.2.0,ctime=1760000000")]);
     node.write_config("");
-    let _daemon = node.daemon();
+    let daemon = node.daemon();
+    daemon.eventually("the agent runs", |_| true);
     let manage = "manage 101 --max-cpu 200% --max-memory 200% --prepare";
     node.agent(manage.split(' ')).succeeded();
     for (id, cores, memory) in [(130, 1, 1024), (131, 3, 6144)] {

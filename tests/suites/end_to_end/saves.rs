@@ -17,11 +17,16 @@ const BEYOND_THE_VOLUME: f64 = 9500.0;
 const SLOW_TASK: &str = "- {command: qm, args: '101', at: allocated, do: delay, seconds: 2}\n";
 
 fn grown(mib: f64) -> (Node, Daemon) {
+    grown_within("300%", mib)
+}
+
+fn grown_within(max: &str, mib: f64) -> (Node, Daemon) {
     let node = Node::with([stock()]);
     let daemon = node.with_virtio_mem();
     node.await_test_of_virtio_mem();
-    node.write_config(&FILE.replace("down: 3s", "down: 1h"));
+    node.write_config(&FILE.replace("down: 3s", "down: 1h").replace("300%", max));
     daemon.signal(Signal::SIGHUP);
+    daemon.says("configuration loaded");
     node.rise_to(mib);
     node.faults(SLOW_TASK);
     (node, daemon)
@@ -151,7 +156,8 @@ fn a_save_is_refused_if_its_volume_stays_too_small() {
 
 #[test]
 fn a_save_that_has_begun_too_early_is_cancelled() {
-    let (node, daemon) = grown(5500.0);
+    // With a large lead, the VM would exceed the volume. QEMU then stops it for the save, and answers only afterwards.
+    let (node, daemon) = grown_within("200%", 5500.0);
     eventually("the agent is stopped outside of the monitor", || {
         daemon.signal(Signal::SIGCONT);
         pause(Duration::from_millis(50));
