@@ -96,7 +96,7 @@ pub(crate) struct NodePressure {
 pub(crate) struct PvestatdShare {
     /// The memory above its `balloon` if all such VMs fill their parts.
     pub(crate) equal: Size,
-    /// The further memory that a VM can occupy before pvestatd shrinks any. It is negative if unmanaged VMs lack some.
+    /// Its part of the memory that VMs can still fill before pvestatd shrinks any. It is negative if unmanaged VMs lack some.
     pub(crate) spare: Size,
 }
 

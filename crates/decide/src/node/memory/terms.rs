@@ -9,7 +9,7 @@ use vm_autoscale_model::{
 
 use super::{Growth, Managed};
 use crate::guest::PvestatdShare;
-use crate::learned::Learned;
+use crate::learned::{BALLOON_STEP, Learned};
 use crate::readings::{running, unselected};
 use crate::tuning::TUNING;
 
@@ -335,10 +335,6 @@ impl<'a> Terms<'a> {
     /// A VM that pvestatd no longer moves keeps its memory above the target, so the remaining ones lose more. If all of them are managed
     /// and the sizes fit, they get their configured sizes too.
     pub(super) fn displaces_auto_ballooned(&self) -> bool {
-        let is_taken_over = |vm: &VmView| {
-            vm.configured_options.auto_ballooning().can_lower()
-                && !vm.memory.auto_ballooning().can_lower()
-        };
         let is_at_target = self.above_reserve < self.at_pvestatd_target() + self.usual_buffer();
         is_at_target
             && self.auto_ballooned().is_none()
@@ -358,9 +354,18 @@ impl<'a> Terms<'a> {
                 shared += Size::from(resident) - least.into();
             }
         }
+        // If each VM counted on all of the spare memory, they would fill the node beyond the target, and shrink again.
+        let spare = self.above_reserve - self.for_pvestatd();
+        let takes_part = |vm: &&VmView| {
+            let size = vm.configured_options.most_memory();
+            let is_reduced =
+                (vm.memory.balloon.actual.get()).is_some_and(|has| has + BALLOON_STEP <= size);
+            is_taken_over(vm) && (is_reduced || spare < Size::ZERO)
+        };
+        let parts = running(self.snapshot).filter(takes_part).count().max(1);
         Some(PvestatdShare {
             equal: (shared / f64::from(vms)).max(Size::ZERO),
-            spare: self.above_reserve - self.for_pvestatd(),
+            spare: spare / parts as f64,
         })
     }
 
@@ -399,4 +404,9 @@ fn requested(snapshot: &Snapshot) -> Size {
     let is_open = |request: &&MakeRoomRequest| !request.vm.is_some_and(runs);
     let open = demand.requests.iter().filter(is_open);
     open.map(|request| Size::from(request.memory)).sum()
+}
+
+/// Whether the agent has taken the balloon of `vm` away from pvestatd.
+fn is_taken_over(vm: &VmView) -> bool {
+    vm.configured_options.auto_ballooning().can_lower() && !vm.memory.auto_ballooning().can_lower()
 }
