@@ -130,10 +130,13 @@ impl Judge {
         // An overcommitted node has reduced the VM, and no agent has run here since it arrived.
         let has_not_met_agent =
             (vm.qemu.as_ref()).is_some_and(|qemu| qemu.is_resumed && qemu.started > self.ran);
-        // The admin has enlarged another VM, which is owed that size. pvestatd takes it from the VMs that it moves.
+        // The admin has enlarged a VM with a ceiling. It is owed that size and has no auto-ballooning, so pvestatd shrinks only the others.
         let is_enlarged = |other: &Vm<'_>| {
-            (other.before_rightsize.is_some() || other.has_pending_undo)
-                && other.configured_size > other.guest.memory
+            let is_resized = other.before_rightsize.is_some() || other.has_pending_undo;
+            let has_ceiling = (other.qemu.as_ref())
+                .is_some_and(|qemu| qemu.memory > other.configured_size)
+                && other.config.shares == Some(0);
+            is_resized && has_ceiling && other.configured_size > other.guest.memory
         };
         let pays_for_resize = vm.is_configured_for_auto_ballooning()
             && !self.ever_shrunk.contains(&vm.guest.id)
