@@ -207,7 +207,10 @@ fn a_client_that_leaves_loses_the_answer_and_not_the_change() {
     drop(stream);
     eventually("the change is made", || node.vm(101).vcpus > 1);
     eventually("and recorded", || {
-        daemon.log().contains("apply by root@pam: vCPUs 1 → ")
+        // The line also has the memory, if that has a recommendation by then.
+        let is_record =
+            |line: &str| line.contains("apply by root@pam: ") && line.contains("vCPUs 1 → ");
+        daemon.log().lines().any(is_record)
     });
 }
 
