@@ -61,6 +61,7 @@ impl Play {
 /// Confirms the preview in the open dialog with `button`, and waits until all `count` guests are done.
 #[track_caller]
 pub(super) fn confirm(browser: &Browser, button: &str, count: u64) {
+    browser.says(button);
     browser.click(button);
     for done in 1..=count {
         eventually("the next guest is done", || {
@@ -105,6 +106,10 @@ fn a_new_user_sees_the_gain_and_opts_all_guests_in() {
     ] {
         browser.says(text);
     }
+    // The agent has no overview in its first seconds, and the page asks again.
+    let mut complaints = browser.complaints();
+    complaints.retain(|text| !(text.contains("v1/overview") && text.contains("503")));
+    assert_eq!(complaints, [""; 0]);
     inspect(&browser, "before");
     browser.picture(&picture_of_manual("node"), false);
     browser.click("starved 1");
@@ -215,6 +220,8 @@ fn two_actions_set_each_recommended_size_and_their_undo_restores_each_file() {
     browser.says("Finished: 1 undone");
     assert_eq!(play.shell(FILES), pending);
     browser.click("Close");
+    // The dialog proposes no maximum for a guest that still has one on the page.
+    browser.says("none managed");
 
     select(&browser, &["VM 117", "container 204"]);
     browser.click("Let 2 grow…");
