@@ -213,6 +213,17 @@ impl Daemon {
         eventually(what, || self.state().is_some_and(|state| is_so(&state)));
     }
 
+    /// Waits for `count` further decisions. A test in which nothing may happen thus gives the agent its chances also on a busy machine.
+    #[track_caller]
+    pub fn await_decisions(&self, count: usize) {
+        for _ in 0..count {
+            let last = self.state().map(|state| state["at"].clone());
+            self.eventually("the next decision", |state| {
+                Some(&state["at"]) != last.as_ref()
+            });
+        }
+    }
+
     /// Sends a signal to the daemon.
     pub fn signal(&self, signal: Signal) {
         kill(Pid::from_raw(self.pid() as i32), signal).unwrap();

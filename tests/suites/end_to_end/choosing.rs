@@ -1,8 +1,6 @@
 //! Which VMs are managed: by `manage`, pools, names, ranges and tags, and by which tags an admin trusts.
 
-use std::time::Duration;
-
-use crate::support::{Daemon, Node, QUICK, Vm, eventually, history_says, pause};
+use crate::support::{Daemon, Node, QUICK, Vm, eventually, history_says};
 
 /// The VMs that the daemon manages now.
 fn managed(daemon: &Daemon) -> Vec<u64> {
@@ -213,6 +211,6 @@ fn pools_that_become_unreadable_stop_the_agent_if_a_pool_excludes_vms() {
         status.contains("user.cfg")
     });
     node.set_load(101, |load| load.cpu = 4.0.into());
-    pause(Duration::from_secs(5));
+    daemon.await_decisions(5);
     assert_eq!(node.vm(101).vcpus, 1);
 }

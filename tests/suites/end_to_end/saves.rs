@@ -101,11 +101,11 @@ fn an_agent_that_starts_during_the_task_serves_a_vm_that_it_no_longer_manages() 
 
 #[test]
 fn a_vm_does_not_outgrow_its_volume_and_grows_after_the_snapshot() {
-    let (node, _daemon) = grown(1000.0);
+    let (node, daemon) = grown(1000.0);
     node.faults(&SLOW_TASK.replace("seconds: 2", "seconds: 15"));
     let task = begin_snapshot(&node, "first");
     eventually("the volume is allocated", || !node.fired().is_empty());
-    pause(Duration::from_secs(2));
+    daemon.await_decisions(2);
     node.set_load(101, |load| load.memory_mib = Curve::Constant(3700.0));
     eventually("the task ends", || {
         let requested = node.vm(101).requested_mib;

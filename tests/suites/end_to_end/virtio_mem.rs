@@ -7,7 +7,7 @@ use vm_autoscale_pve::virtio_mem::{Device, USUAL_ADDRESS_BITS};
 
 use crate::support::scenario::Curve;
 use crate::support::virtio_mem::{FILE, stock};
-use crate::support::{Daemon, Node, Vm, eventually, eventually_within, pause};
+use crate::support::{Daemon, Node, Vm, eventually, eventually_within};
 
 fn with_method(method: &str) -> String {
     FILE.replace("max: 300%", &format!("max: 300%, method: {method}"))
@@ -147,7 +147,7 @@ fn a_plug_during_a_migration_is_no_error_and_follows_right_afterwards() {
         node.vm(101).requested_mib > 0
     });
     // The change ends after ten seconds.
-    pause(std::time::Duration::from_secs(12));
+    daemon.await_decisions(12);
     assert_eq!(node.vm(101).plugged_mib, 0);
 
     node.set_conf(101, "lock", None);
@@ -252,7 +252,7 @@ fn a_release_unplugs_what_the_guest_does_not_need() {
     // guest's statistics have it.
     eventually("the statistics are newer than the last plug", || {
         let plugged = node.vm(101).plugged_mib;
-        pause(std::time::Duration::from_secs(3));
+        daemon.await_decisions(3);
         node.vm(101).plugged_mib == plugged
     });
     node.agent(["release", "101"]).succeeded();

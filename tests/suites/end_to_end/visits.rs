@@ -53,7 +53,7 @@ fn only_a_busy_vm_that_can_grow_is_asked_for_fresh_statistics() {
     let daemon = agent(&node, "1s");
     let mut requests = Vec::new();
     eventually("the idle VM gets no more visits", || {
-        requests = node.monitor_requests(|| pause(Duration::from_secs(4)));
+        requests = node.monitor_requests(|| daemon.await_decisions(4));
         times_set(&requests, 101, 0) == 0 && times_set(&requests, 102, 0) > 4
     });
     assert_eq!(times_set(&requests, 103, 0), 0);

@@ -3,7 +3,7 @@
 use crate::support::command::Command;
 use crate::support::container::Ct;
 use crate::support::scenario::Curve;
-use crate::support::{Node, Vm, eventually, pause};
+use crate::support::{Node, Vm, eventually};
 
 /// A VM of 2 GiB that `prepare` has given a ceiling of 8 GiB.
 fn prepared(id: u32) -> Vm {
@@ -196,6 +196,6 @@ fn a_scale_up_does_not_wait_for_the_lock_of_a_migration_and_its_end_is_no_error(
     )
     .unwrap();
     node.control(&Command::Stop { vm: 101 });
-    pause(std::time::Duration::from_secs(12));
+    daemon.await_decisions(12);
     assert!(!daemon.log().contains("ERROR"), "{}", daemon.log());
 }

@@ -132,7 +132,7 @@ fn a_stopping_agent_returns_what_fits_and_release_empties_a_balloon_that_is_left
         (0..2).all(|vm| state["vms"][vm]["memory"]["reason"]["code"] == "lends")
     });
     eventually("the sizes fit", || sizes_fit(&node));
-    support::pause(std::time::Duration::from_secs(3));
+    daemon.await_decisions(3);
     daemon.signal(nix::sys::signal::Signal::SIGTERM);
     daemon.says("VM 101 (vm101) has less than its configured 4 GiB");
     daemon.stop();
@@ -154,10 +154,10 @@ fn the_backup_of_a_stopped_vm_is_no_start() {
         ordinary(102).stopped(),
         ordinary(103).tags("").stopped(),
     ]);
-    let _daemon = node.daemon();
+    let daemon = node.daemon();
     node.begin_backup(102);
     node.begin_backup(103);
-    support::pause(std::time::Duration::from_secs(12));
+    daemon.await_decisions(12);
     assert_eq!(node.vm(101).balloon_target_mib, SIZE);
     node.end_backup(103);
     node.qm(["start", "103"]).succeeded();

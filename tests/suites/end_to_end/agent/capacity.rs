@@ -1,10 +1,8 @@
 //! A node that has too few resources for all its VMs.
 
-use std::time::Duration;
-
 use super::support::command::Command;
 use super::support::scenario::Scenario;
-use super::support::{Node, Vm, eventually, pause};
+use super::support::{Node, Vm, eventually};
 use super::{QUICK, code, log_of, resource_state};
 
 /// 16 GiB, of which the node itself uses 2.
@@ -54,7 +52,7 @@ fn the_memory_of_a_vm_that_did_not_opt_in_is_not_given_to_other_vms() {
     eventually("VM 101 finds no free memory", || {
         code(&daemon, 101, "memory") == "host_full"
     });
-    pause(Duration::from_secs(3));
+    daemon.await_decisions(3);
     let held = node.vm(101).balloon_mib;
     assert!(held <= 4 * 1024, "{held} MiB beside 10 GiB of VM 300");
     node.control(&Command::Stop { vm: 300 });

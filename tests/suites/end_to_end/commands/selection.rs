@@ -99,7 +99,7 @@ fn the_ledger_of_a_selection_has_only_its_lines_and_their_total() {
     daemon.eventually("the agent has measured the last VM", |state| {
         state["vms"][4]["cpu"]["reason"]["code"].is_string()
     });
-    crate::support::pause(std::time::Duration::from_secs(4));
+    daemon.await_decisions(4);
     assert!(daemon.stop().success());
 
     let mut ledger = run(&node, "ledger web-2 --pool office --output-format json")
