@@ -306,9 +306,16 @@ pub struct CpuUsage {
     pub busiest_vcpu: Option<Percent>,
     /// The part of `mean` that QEMU's own threads used, for disks, network and backups; `None` if it is unknown.
     pub qemu_threads: Option<Cores>,
+    /// The part of `mean` in which KVM has polled for idle vCPUs.
+    pub polled: Cores,
 }
 
 impl CpuUsage {
+    /// The mean without KVM's polling.
+    pub fn work(&self) -> Cores {
+        self.mean.saturating_sub(self.polled)
+    }
+
     /// The same usage for a further tick. It adds no time, so no policy counts it twice.
     pub fn repeated(&self) -> Self {
         let sample = CpuSample {

@@ -121,6 +121,7 @@ impl CpuMeter {
             more_can_wait: false,
             busiest_vcpu: None,
             qemu_threads: None,
+            polled: Cores::ZERO,
         })
     }
 

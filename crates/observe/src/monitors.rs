@@ -43,6 +43,8 @@ pub(super) enum GuestState {
     Boots,
     /// The guest is paused or sleeps. It can be busy as soon as it resumes.
     Paused,
+    /// The CPU usage of the guest raises a question for this tick.
+    Busy,
     /// Nothing is known of this QEMU process.
     Unknown,
 }
@@ -286,7 +288,7 @@ impl QueryState {
 
     fn is_due(self, guest_state: GuestState, now: Instant) -> bool {
         let pause = match (self.silent, guest_state) {
-            (0, GuestState::Unknown) => Duration::ZERO,
+            (0, GuestState::Unknown | GuestState::Busy) => Duration::ZERO,
             (
                 0,
                 GuestState::Tight {

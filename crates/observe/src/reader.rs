@@ -4,6 +4,8 @@
 //! CPU time is read in each call. Values that change slowly are read every few seconds, after a start of QEMU and after
 //! a change.
 
+mod polling;
+
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -11,8 +13,12 @@ use std::time::Duration;
 
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{Cores, Mib, VmId};
+use vm_autoscale_pve::HaltPolling;
 use vm_autoscale_pve::cgroup::{Cgroup, CpuStat, MemoryUse};
 use vm_autoscale_pve::process::{QemuProcess, VcpuFiles, VcpuThread};
+
+pub(super) use polling::PolledTime;
+use polling::Polling;
 
 /// The interval for the CPU limit, the memory and the number of threads: half of the largest age of a reading.
 pub(super) const READ_EVERY: Duration = Duration::from_secs(5);
@@ -38,6 +44,7 @@ pub(super) struct Reader {
     /// `None` while the VM does not run.
     listing: Option<ThreadList>,
     slow: Option<SlowValues>,
+    polling: Polling,
 }
 
 /// A QEMU process and the last listing of its threads.
@@ -53,6 +60,7 @@ struct ThreadList {
     /// The number of all threads before the listing.
     thread_count: Option<u64>,
     vcpus: VcpuFiles,
+    halt_polling: Option<HaltPolling>,
 }
 
 /// Identifies a file that was replaced: the inode and the time of the last write.
@@ -105,6 +113,8 @@ pub(super) struct ProcessNumbers {
     pub(super) threads: Vec<VcpuThread>,
     /// The total time in which any thread waited for a CPU. Read only if the threads do not report it themselves.
     pub(super) stalled: Option<Duration>,
+    /// `None` if the kernel does not show it.
+    pub(super) polled: Option<PolledTime>,
     pub(super) slow: SlowValues,
 }
 
@@ -118,14 +128,20 @@ impl Reader {
         depth: Depth,
     ) -> Numbers {
         if depth == Depth::All {
-            *self = Self::default();
+            *self = Self {
+                polling: std::mem::take(&mut self.polling),
+                ..Self::default()
+            };
         }
         let cgroup = self.cgroup.take();
         let cgroup = cgroup.unwrap_or_else(|| Cgroup::new(layout, vm));
         let stat = cgroup.cpu_stat().map_err(|e| e.to_string());
         let process = match depth {
             Depth::CpuTime => Ok(None),
-            Depth::Usual | Depth::All => self.process(layout, vm, &cgroup, at),
+            Depth::Usual | Depth::All => {
+                let used = stat.as_ref().ok().map(|stat| stat.usage);
+                self.process(layout, vm, &cgroup, used, at)
+            }
         };
         // The files of a control group that no longer exists are closed.
         self.cgroup = stat.is_ok().then_some(cgroup);
@@ -135,10 +151,14 @@ impl Reader {
         }
     }
 
-    /// The time for which all vCPUs of the last listing have run; `None` if the threads have changed or do not report it.
+    /// The time for which all vCPUs of the last listing have worked; `None` if the threads have changed or do not report it.
     pub(super) fn vcpu_time(&mut self) -> Option<Duration> {
-        let threads = self.listing.as_mut()?.vcpus.read()?;
-        Some(threads.iter().map(|thread| thread.time).sum())
+        let listing = self.listing.as_mut()?;
+        let used = listing.vcpus.read()?.iter().map(|thread| thread.time).sum();
+        Some(
+            self.polling
+                .work_of_vcpus(listing.halt_polling.as_ref(), used),
+        )
     }
 
     fn process(
@@ -146,6 +166,7 @@ impl Reader {
         layout: &Layout,
         vm: VmId,
         cgroup: &Cgroup,
+        used: Option<Duration>,
         at: Duration,
     ) -> Result<Option<ProcessNumbers>, String> {
         let recent = self.slow.take();
@@ -172,6 +193,7 @@ impl Reader {
         let has_thread_waits =
             !threads.is_empty() && threads.iter().all(|thread| thread.waited.is_some());
         let stalled = || cgroup.waited_for_cpu().ok();
+        let polling = listing.halt_polling.as_ref().zip(used);
         let numbers = ProcessNumbers {
             pid: listing.process.pid(),
             resumed: listing.process.is_resumed(),
@@ -179,6 +201,7 @@ impl Reader {
             uptime: (listing.uptime.clone()).map(|then| then + at.saturating_sub(listing.at)),
             threads,
             stalled: if has_thread_waits { None } else { stalled() },
+            polled: polling.and_then(|(counters, used)| self.polling.of_group(counters, used)),
             slow: slow.clone(),
         };
         (self.listing, self.slow) = (Some(listing), Some(slow));
@@ -216,6 +239,7 @@ impl ThreadList {
                 uptime: process.uptime().map_err(|e| e.to_string()),
                 thread_count,
                 vcpus: process.vcpu_files(&threads),
+                halt_polling: HaltPolling::find(layout, process.pid()),
                 process,
             };
             (listing, threads)

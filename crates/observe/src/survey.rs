@@ -16,11 +16,11 @@ use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{clock, pools};
 use vm_autoscale_model::report::{PressureKind, is_full};
 use vm_autoscale_model::{
-    CapabilityCause, Cores, GuestKind, MemoryNeed, Mib, NodeName, Power, PressureGauge, Reading,
-    Resource, VmId, VmView,
+    CapabilityCause, Cores, CpuUsage, GuestKind, MemoryNeed, Mib, NodeName, Power, PressureGauge,
+    Reading, Resource, VmId, VmView,
 };
 use vm_autoscale_pve::container::ContainerMemory;
-use vm_autoscale_pve::{Cgroup, ContainerCgroup, QemuProcess, VmConfig, pmxcfs, qmp};
+use vm_autoscale_pve::{Cgroup, ContainerCgroup, HaltPolling, QemuProcess, VmConfig, pmxcfs, qmp};
 
 /// The number of guests that are read at the same time.
 const AT_A_TIME: usize = 8;
@@ -125,7 +125,7 @@ impl GuestReading {
             .filter(|_| view.memory.balloon.device);
         Self {
             cores: configured.cores.or(view.cpu.vcpus.get().map(Cores::whole)),
-            cpu_need: view.cpu.usage.value().map(|usage| usage.mean),
+            cpu_need: view.cpu.usage.value().map(CpuUsage::work),
             memory: reported.or(configured.memory),
             memory_need: match &view.memory.need {
                 Reading::Known { value, .. } if !value.includes_cache => Ok(value.need),
@@ -168,6 +168,8 @@ pub struct Survey(BTreeMap<VmId, Counters>);
 struct Counters {
     at: Instant,
     cpu_time: Option<Duration>,
+    /// The part of `cpu_time` that was [polling](HaltPolling).
+    polled: Option<Duration>,
     /// The process of a VM.
     pid: Option<u32>,
     statistics: StatsTracker,
@@ -217,7 +219,9 @@ async fn read_guest(
         Ok(read) => read,
         Err(power) => return (GuestReading::unmeasured(guest, power), None),
     };
+    let mut polled_before = None;
     if let Some(before) = before.filter(|before| before.pid == counters.pid) {
+        polled_before = before.polled;
         reading.span = counters.at.duration_since(before.at);
         // The counter of a container that was started again begins at zero.
         let used = counters
@@ -243,6 +247,12 @@ async fn read_guest(
     }
     if guest.kind == GuestKind::Qemu {
         reading.memory_need = read_monitor(&layout, &mut reading, &mut counters).await;
+    }
+    if let (Some(before), Some(now), Some(need)) =
+        (polled_before, counters.polled, &mut reading.cpu_need)
+    {
+        let polled = now.saturating_sub(before).div_duration_f64(reading.span);
+        *need = need.saturating_sub(Cores::from_f64(polled));
     }
     (reading, Some(counters))
 }
@@ -284,10 +294,12 @@ fn read_kernel(layout: &Layout, guest: LocalGuest) -> Result<(GuestReading, Coun
         }
     };
     let deflates = process.as_ref().is_some_and(QemuProcess::deflates_on_oom);
+    let pid = process.as_ref().map(QemuProcess::pid);
     let counters = Counters {
         cpu_time: group.cpu_stat().ok().map(|stat| stat.usage),
         at: Instant::now(),
-        pid: process.as_ref().map(QemuProcess::pid),
+        polled: pid.and_then(|pid| HaltPolling::find(layout, pid)?.read()),
+        pid,
         statistics: StatsTracker::new(GuestSystem::of(&config, deflates)),
         cache_misses: CacheMisses::slow(),
         container,
@@ -308,11 +320,15 @@ async fn read_monitor(
     let socket = layout.qmp_socket(reading.guest.id);
     let questions = qmp::Questions {
         disk_reads: counters.cache_misses.is_due,
+        halt_polling: counters.polled.is_none(),
         ..qmp::Questions::default()
     };
     let answers = Box::pin(qmp::query_guest_memory_with(questions, &socket))
         .await
         .map_err(|e| e.to_string())?;
+    if let Some(Ok(polled)) = answers.halt_polling {
+        counters.polled = polled;
+    }
     let system = counters.statistics.system();
     counters.cache_misses.record(clock::now(), &answers, system);
     reading.cache_misses = counters.cache_misses.per_second();

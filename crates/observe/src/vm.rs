@@ -5,6 +5,7 @@ pub(super) mod cache_misses;
 mod cpu;
 mod memory;
 mod spike;
+mod work;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,8 +14,8 @@ use std::time::Duration;
 use vm_autoscale_methods::method_states;
 use vm_autoscale_model::ticks::{NORMAL_INTERVAL, has_little_memory};
 use vm_autoscale_model::{
-    Balloon, Capabilities, Cores, CpuView, Membership, MemoryNeed, MemoryView, Mib, Moment,
-    NodeName, Power, Reading, RunPhase, Source, VmId, VmView,
+    Balloon, Capabilities, Capability, Cores, CpuView, Membership, MemoryNeed, MemoryView, Mib,
+    Moment, NodeName, Power, Reading, RunPhase, Source, VmId, VmView,
 };
 use vm_autoscale_pve::ladder::DimmLimits;
 use vm_autoscale_pve::online_vcpus::OnlineVcpus;
@@ -34,6 +35,9 @@ use super::reader::{CpuTime, ProcessNumbers};
 pub(super) struct VmTracker {
     meter: CpuMeter,
     last_usage: LastUsage,
+    work: work::Work,
+    /// Whether the VM could get a further vCPU at the last reading.
+    has_spare_vcpus: bool,
     online: OnlineVcpus,
     boot: boot::Boot,
     tracker: StatsTracker,
@@ -134,11 +138,40 @@ impl VmTracker {
             questions: Questions {
                 vcpus,
                 disk_reads: self.cache_misses.is_due,
+                halt_polling: false,
                 memory: last.and_then(|(_, answers)| answers.memory.as_ref().ok().copied()),
                 polling,
                 at_rest: None,
             },
         }
+    }
+
+    /// The query of a tick that has read this CPU `time` and `process`. It is due at once if [the guest's work](work) raises a question.
+    pub(super) fn question_of_tick(
+        &mut self,
+        vm: VmId,
+        time: &CpuTime,
+        process: &ProcessNumbers,
+    ) -> Question {
+        let mut question = self.question(vm, process.pid, process.threads.is_empty());
+        let Ok(stat) = &time.stat else {
+            return question;
+        };
+        let urgent = self.work.follow(time.at, stat.usage, process.polled);
+        let reports = |(_, answers): (Moment, &Answers)| matches!(answers.guest_stats, Ok(Some(_)));
+        let fetches = urgent.statistics
+            && self.has_spare_vcpus
+            && self.polling != PollingState::NotOurs
+            && self.answers().is_ok_and(reports);
+        if fetches {
+            question.questions.polling = Polling::Fetch;
+            self.polling = PollingState::MayBeOff;
+        }
+        question.questions.halt_polling = urgent.halt_polling;
+        if fetches || urgent.halt_polling {
+            question.guest_state = GuestState::Busy;
+        }
+        question
     }
 
     /// The query of a visit; `None` if the VM does not run.
@@ -217,6 +250,9 @@ impl VmTracker {
 
     pub(super) fn answered(&mut self, point: TimePoint, answers: Result<Answers, String>) {
         let answers = answers.map(|mut answers| {
+            if let Some(polled) = &answers.halt_polling {
+                self.work.answered(polled);
+            }
             self.cache_misses
                 .record(point.own, &answers, self.tracker.system());
             answers.guest_stats = answers.guest_stats.and_then(|stats| match stats {
@@ -357,6 +393,12 @@ impl VmTracker {
         view.memory.huge_pages_free = memory::huge_pages_free(node.sys, config);
         view.memory.bound_free = memory::bound_free(point, node.sys, config);
         view.can = self.guest_capabilities(point, node, config, view.cpu.vcpus.get(), most);
+        self.has_spare_vcpus = match (&view.can.vcpus, view.cpu.vcpus.get()) {
+            (Capability::Now { most: reach, .. }, Some(vcpus)) => {
+                reach.value().min(most.0.as_f64()) > f64::from(vcpus)
+            }
+            _ => false,
+        };
         point.stamp(&mut view);
         view.methods = method_states(&view, point.now);
         view
@@ -388,7 +430,7 @@ impl VmTracker {
                 is_busy: cpu
                     .usage
                     .value()
-                    .is_none_or(|usage| usage.mean >= boot::BUSY),
+                    .is_none_or(|usage| usage.work() >= boot::BUSY),
             });
         // The kernel starts its vCPUs before its balloon driver. The threads of a migrated VM are new, too.
         let may_be_unstarted = uptime < VmView::LONGEST_BOOT && has_reported != Some(true);

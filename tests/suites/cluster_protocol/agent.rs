@@ -251,6 +251,7 @@ pub(crate) fn view(
             more_can_wait: false,
             busiest_vcpu: None,
             qemu_threads: None,
+            polled: Cores::ZERO,
         };
         Reading::known(usage, now, Source::Cgroup)
     };

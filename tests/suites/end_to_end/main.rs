@@ -26,6 +26,7 @@ mod full_node;
 mod gone;
 mod guest_agent;
 mod half_done;
+mod halt_polling;
 mod hand;
 mod history;
 mod huge_pages;

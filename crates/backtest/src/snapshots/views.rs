@@ -138,6 +138,7 @@ pub(super) fn cpu_usage(
         more_can_wait: false,
         busiest_vcpu: None,
         qemu_threads: None,
+        polled: Cores::ZERO,
     };
     trace_reading(usage, now)
 }

@@ -152,11 +152,17 @@ pub(super) fn unconfirmed_need(vm: &VmView, method: &UsableMethod) -> Option<Rea
     })
 }
 
-/// The part of `usage` for which `method` does not help. QEMU's own threads need no vCPU, but a CPU limit covers them. Up
-/// to [`QEMU_THREADS`] always count, so that small errors of the two counters do not hide a full vCPU.
+/// The part of `usage` for which `method` does not help. QEMU's own threads and KVM's polling need no vCPU, but a CPU limit covers them.
+/// Up to [`QEMU_THREADS`] always count, so that small errors of the counters do not hide a full vCPU.
 fn beside_method(usage: &CpuUsage, method: Method) -> Cores {
-    let own = usage.qemu_threads.filter(|_| !method.limits_cpu_time());
-    own.map_or(Cores::ZERO, |own| own.saturating_sub(QEMU_THREADS))
+    if method.limits_cpu_time() {
+        return Cores::ZERO;
+    }
+    usage
+        .qemu_threads
+        .unwrap_or_default()
+        .saturating_sub(QEMU_THREADS)
+        + usage.polled
 }
 
 /// The mean of `usage` that `method` must serve.

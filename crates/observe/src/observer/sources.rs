@@ -8,7 +8,7 @@ use super::{Observer, needed};
 use crate::clock::TimePoint;
 use crate::container::{ContainerReading, HostSize, WatchedContainer};
 use crate::files::{Files, GuestEntry};
-use crate::monitors::Ended;
+use crate::monitors::{Ended, GuestState};
 use crate::other_guests::{self, OtherGuest, OtherReading};
 use crate::reader::{Depth, Numbers, Reader, ReaderResult};
 use crate::vm::PollingState;
@@ -184,15 +184,24 @@ impl Observer {
         self.take_answers();
 
         let mut questions = Vec::new();
-        for vm in numbers.keys() {
+        for (vm, numbers) in numbers {
             let Some(process) = process(vm) else { continue };
             let watched = self.watched.entry(*vm).or_default();
-            questions.push(watched.question(*vm, process.pid, process.threads.is_empty()));
+            questions.push(watched.question_of_tick(*vm, &numbers.cpu, process));
         }
+        // A running visit would keep such a question from being asked.
+        let busy = questions
+            .iter()
+            .filter(|it| it.guest_state == GuestState::Busy);
+        let busy: Vec<VmId> = busy.map(|it| it.vm).collect();
+        let visited = self.monitors.running().filter(|vm| busy.contains(vm));
+        self.monitors.wait_for(visited.collect()).await;
+        self.take_answers();
+
         let mut awaited = self.monitors.start_due(&self.layout, questions);
         // A rising guest cannot wait for a busy monitor of another VM, whose last answers are still valid.
         if self.visits.has_rise() {
-            awaited.retain(|vm| lacks_answers(self, vm));
+            awaited.retain(|vm| lacks_answers(self, vm) || busy.contains(vm));
         }
         self.monitors.wait_for(awaited).await;
         self.take_answers();

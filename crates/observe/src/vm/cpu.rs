@@ -61,13 +61,18 @@ impl VmTracker {
         }
         // Without a CPU limit, the programs of a busy guest wait inside it, where the node cannot see them.
         let has_no_limit = cpu.limit.get() == Some(None);
+        let without_polling = |usage: Percent| {
+            let polled = self.work.polled(Cores::from_f64(usage.fraction()));
+            Percent::from_fraction(usage.fraction() - polled.as_f64())
+        };
         cpu.usage = match self.meter.read_out() {
             Some(usage) => Reading::known(
                 CpuUsage {
                     waiting,
                     more_can_wait: share.waiting.is_none() || share.has_new_vcpus || has_no_limit,
-                    busiest_vcpu: share.busiest,
+                    busiest_vcpu: share.busiest.map(without_polling),
                     qemu_threads,
+                    polled: self.work.polled(usage.mean),
                     ..usage
                 },
                 point.own_time(time.at),
@@ -155,6 +160,7 @@ impl VmTracker {
                     more_can_wait: false,
                     busiest_vcpu: None,
                     qemu_threads: None,
+                    polled: Cores::ZERO,
                 };
                 Reading::known(usage, at, Source::Pvesh)
             }
@@ -190,6 +196,7 @@ mod tests {
                 uptime: Ok(at),
                 threads: vec![thread],
                 stalled: (!has_schedstat).then_some(at / 2),
+                polled: None,
                 slow: SlowValues {
                     at,
                     limit: Ok(limit),

@@ -25,6 +25,7 @@ fn answers(base: u64, dimms: u64, silence: Option<u64>) -> Answers {
             max_mem: None,
         })),
         disk_reads: None,
+        halt_polling: None,
         cut_off: None,
         repeats_sizes: false,
         guest_stats: Ok(Some(GuestStats {

@@ -1,5 +1,7 @@
 //! The queries to QEMU, and their typed answers.
 
+use std::time::Duration;
+
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
@@ -13,12 +15,16 @@ use vm_autoscale_model::{Mib, VirtioMem, sanitize};
 pub type QueryResult<T> = Result<T, String>;
 
 const VCPUS_NOT_ASKED: &str = "QEMU was not asked for its vCPUs";
+/// The arguments of `query-stats` for the counters of halt polling.
+const HALT_POLLING: &str = r#"{"target":"vcpu","providers":[{"provider":"kvm","names":["halt_poll_success_ns","halt_poll_fail_ns"]}]}"#;
 
 /// The optional queries of one visit to the monitor.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Questions {
     pub vcpus: bool,
     pub disk_reads: bool,
+    /// Whether to ask for the time of [KVM's halt polling](crate::HaltPolling).
+    pub halt_polling: bool,
     /// The last answer of the same QEMU process about its memory. The memory is queried again only if `max_mem` of the
     /// balloon, which includes the DIMMs (pve-qemu: virtio-balloon-improve-query-balloon.patch), differs from this total.
     /// `max_mem` ignores virtio-mem, so that device is always queried.
@@ -45,13 +51,14 @@ impl Questions {
     pub const SIZES: Self = Self {
         vcpus: true,
         disk_reads: false,
+        halt_polling: false,
         memory: None,
         polling: Polling::Leave,
         at_rest: None,
     };
 
     fn are_only_about_memory(self) -> bool {
-        !self.vcpus && !self.disk_reads
+        !self.vcpus && !self.disk_reads && !self.halt_polling
     }
 }
 
@@ -68,6 +75,7 @@ impl AtRest {
             guest_stats,
             memory: Ok(self.memory),
             disk_reads: None,
+            halt_polling: None,
             cut_off: None,
             repeats_sizes: true,
         }
@@ -89,6 +97,8 @@ pub struct Answers {
     pub memory: QueryResult<MemorySize>,
     /// What the guest has read from its disks; `None` if that was not queried.
     pub disk_reads: Option<QueryResult<u64>>,
+    /// The time for which the plugged vCPUs have polled, which is `Ok(None)` without KVM; `None` if that was not queried.
+    pub halt_polling: Option<QueryResult<Option<Duration>>>,
     /// The point at which the connection timed out or broke; `None` if it lasted for all queries about sizes.
     pub cut_off: Option<CutOff>,
     /// Whether only the statistics are new. See [`Questions::at_rest`].
@@ -145,6 +155,7 @@ impl Answers {
             guest_stats: Err(late()),
             memory: Err(late()),
             disk_reads: None,
+            halt_polling: None,
             cut_off: Some(CutOff::AtMemory),
             repeats_sizes: false,
         }
@@ -340,7 +351,18 @@ pub(super) async fn collect(mut connection: Connection<'_>, questions: Questions
     } else {
         None
     };
+    let halt_polling = if questions.halt_polling {
+        let vcpus = parse_answer(
+            connection
+                .next_query("query-stats", Some(HALT_POLLING))
+                .await,
+        );
+        Some(vcpus.map(polled_time))
+    } else {
+        None
+    };
     Answers {
+        halt_polling,
         disk_reads: disks.map(|disks| {
             disks
                 .as_deref()
@@ -397,6 +419,24 @@ struct DiskCounters {
 fn disk_reads(disks: &[Disk]) -> u64 {
     let bytes = disks.iter().map(|disk| disk.stats.rd_bytes);
     bytes.fold(0, u64::saturating_add)
+}
+
+/// One entry of `query-stats`: the counters of a vCPU.
+#[derive(Deserialize)]
+struct VcpuCounters {
+    stats: Vec<Counter>,
+}
+
+#[derive(Deserialize)]
+struct Counter {
+    value: u64,
+}
+
+fn polled_time(vcpus: Vec<VcpuCounters>) -> Option<Duration> {
+    let counters = vcpus.into_iter().flat_map(|vcpu| vcpu.stats);
+    counters
+        .map(|it| Duration::from_nanos(it.value))
+        .reduce(Duration::saturating_add)
 }
 
 fn mib<'de, D: Deserializer<'de>>(from: D) -> Result<Mib, D::Error> {

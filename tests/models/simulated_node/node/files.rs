@@ -1,7 +1,7 @@
 //! The files of one VM in /run, /proc and /sys/fs/cgroup, in the formats of QEMU, Proxmox VE and the kernel.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
@@ -49,7 +49,7 @@ pub(crate) struct Written {
 pub(crate) fn appear(layout: &Layout, vm: &Vm, config: &Config, options: &[&str]) -> Result<()> {
     let scope = layout.scope(vm.id);
     let process = layout.path(&format!("proc/{}", vm.pid));
-    for dir in [&scope, &process] {
+    for dir in [&scope, &process, &kvm_counters(layout, vm)] {
         fs::create_dir_all(dir).with_context(|| format!("making {}", dir.display()))?;
     }
     let pidfile = layout.runtime(vm.id, "pid");
@@ -82,6 +82,11 @@ pub(crate) fn appear(layout: &Layout, vm: &Vm, config: &Config, options: &[&str]
     Ok(())
 }
 
+/// The directory of a VM in debugfs. Its name ends with the file descriptor that QEMU has for the VM.
+fn kvm_counters(layout: &Layout, vm: &Vm) -> PathBuf {
+    layout.path(&format!("sys/kernel/debug/kvm/{}-12", vm.pid))
+}
+
 /// Removes the files.
 pub(crate) fn vanish(layout: &Layout, vm: &Vm) {
     for file in ["pid", "qmp"] {
@@ -90,6 +95,7 @@ pub(crate) fn vanish(layout: &Layout, vm: &Vm) {
     for dir in [
         layout.path(&format!("proc/{}", vm.pid)),
         layout.scope(vm.id),
+        kvm_counters(layout, vm),
     ] {
         remove_ended(&dir).ok();
         layout.forget(&dir);
@@ -125,6 +131,10 @@ pub(crate) fn refresh(layout: &Layout, vm: &mut Vm, node_started: f64) -> Result
     ] {
         layout.update_at(scope.join(name), text)?;
     }
+    let counters = kvm_counters(layout, vm);
+    let polled = format!("{}\n", (vm.polled_s * 1e9) as u64);
+    layout.update_at(counters.join("halt_poll_success_ns"), polled)?;
+    layout.update_at(counters.join("halt_poll_fail_ns"), "0\n".to_owned())?;
     refresh_process(layout, vm, node_started)?;
     vm.written.threads = threads(vm).collect();
     // The pid file is the last one, so that all other files exist when a process finds it.

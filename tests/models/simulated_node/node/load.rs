@@ -19,6 +19,8 @@ pub(crate) struct Demand {
     pub(crate) threads: Option<u32>,
     /// See [`Load::emulator_cpu`].
     pub(crate) emulator_cpu: f64,
+    /// See [`Load::halt_polling`].
+    pub(crate) halt_polling: f64,
     /// The size of the files that are read again and again, in MiB.
     pub(crate) files_mib: f64,
     /// See [`Load::reads_mib_per_s`].
@@ -38,6 +40,7 @@ impl Demand {
             reread: Series::new(&load.reread_mib)?,
             threads: load.threads,
             emulator_cpu: load.emulator_cpu.max(0.0),
+            halt_polling: load.halt_polling.clamp(0.0, 1.0),
             files_mib: load.files_mib.max(0.0),
             reads_mib_per_s: load.reads_mib_per_s.max(0.0),
             reads_per_mib: 1024.0 / load.read_kib.max(4.0),

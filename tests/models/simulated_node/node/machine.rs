@@ -33,6 +33,8 @@ pub(crate) struct Vcpu {
     pub(crate) used_s: f64,
     /// The time for which the vCPU was ready to run but had no CPU of the node, in seconds.
     pub(crate) waited_s: f64,
+    /// The part of `used_s` in which KVM has polled.
+    pub(crate) polled_s: f64,
 }
 
 /// A DIMM in QEMU.
@@ -292,6 +294,7 @@ impl Machine {
             online,
             used_s: if online { BOOT_S } else { 0.0 },
             waited_s: 0.0,
+            polled_s: 0.0,
         });
     }
 

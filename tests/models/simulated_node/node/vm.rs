@@ -118,6 +118,8 @@ pub(crate) struct Vm {
     pub(crate) cpu_short_s: f64,
     /// The CPU time of QEMU's own threads, in seconds.
     pub(crate) emulator_s: f64,
+    /// The seconds for which KVM has polled for all vCPUs, also for unplugged ones.
+    pub(crate) polled_s: f64,
     /// The share of the VM's memory that the node has swapped out.
     pub(crate) swapped_fraction: f64,
     /// The node's clock at the last step; `None` before the first one.
@@ -203,6 +205,7 @@ impl Vm {
             cpu_short_core_s: 0.0,
             cpu_short_s: 0.0,
             emulator_s: 0.0,
+            polled_s: 0.0,
             swapped_fraction: 0.0,
             unix_s: None,
             written: Written::default(),
@@ -276,6 +279,24 @@ impl Vm {
         self.cpu_pressure.advance(held_back, held_back, dt);
         // The scope has no I/O limit, so the node sees no such stall.
         self.io_pressure.advance(0.0, 0.0, dt);
+    }
+
+    /// Lets KVM poll for the idle vCPUs for `dt` seconds. Returns the cores that this takes of the `idle` ones of the node: polling ends when
+    /// another task wants the CPU.
+    pub(crate) fn poll(&mut self, idle: f64, dt: f64) -> f64 {
+        let vcpus = f64::from(self.machine.online_vcpus());
+        if !self.machine.running || vcpus == 0.0 {
+            return 0.0;
+        }
+        let halted = self.quota.limit.map_or(vcpus, |limit| limit.min(vcpus)) - self.cpu_used;
+        let polled = (halted * self.demand.halt_polling).min(idle).max(0.0);
+        self.cpu_stat.usage += polled * dt * 1e6;
+        self.polled_s += polled * dt;
+        for vcpu in self.machine.vcpus.iter_mut().filter(|vcpu| vcpu.online) {
+            vcpu.used_s += polled / vcpus * dt;
+            vcpu.polled_s += polled / vcpus * dt;
+        }
+        polled
     }
 
     /// Lets the guest send its statistics if they are due.

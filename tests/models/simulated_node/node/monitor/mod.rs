@@ -15,9 +15,9 @@ use super::vm::Vm;
 use devices::{device_add, device_del, object_add, object_del};
 use human::human_command;
 use query::{
-    guest_stats, query_balloon, query_blockstats, query_cpus_fast, query_hotpluggable_cpus,
-    query_machines, query_memory_devices, query_memory_size_summary, query_proxmox_support,
-    query_status,
+    guest_stats, query_balloon, query_blockstats, query_cpus_fast, query_halt_polling,
+    query_hotpluggable_cpus, query_machines, query_memory_devices, query_memory_size_summary,
+    query_proxmox_support, query_status,
 };
 
 /// The error of a failed command.
@@ -71,6 +71,7 @@ pub(crate) fn execute(vm: &mut Vm, command: &str, arguments: &Value, now: f64) -
         "query-status" => Ok(query_status(&vm.machine)),
         "query-machines" => Ok(query_machines(&vm.machine)),
         "query-cpus-fast" => Ok(query_cpus_fast(&vm.machine)),
+        "query-stats" => Ok(query_halt_polling(&vm.machine)),
         "query-hotpluggable-cpus" => Ok(query_hotpluggable_cpus(&vm.machine)),
         "query-memory-devices" => Ok(query_memory_devices(&vm.machine)),
         "query-memory-size-summary" => Ok(query_memory_size_summary(&vm.machine)),

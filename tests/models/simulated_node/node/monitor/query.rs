@@ -70,6 +70,21 @@ pub(crate) fn query_cpus_fast(machine: &Machine) -> Value {
     Value::Array(cpus.collect())
 }
 
+/// The answer to `query-stats` for the counters of halt polling.
+pub(crate) fn query_halt_polling(machine: &Machine) -> Value {
+    let cpus = machine.vcpus.iter().enumerate().map(|(at, vcpu)| {
+        json!({
+            "provider": "kvm",
+            "stats": [
+                {"name": "halt_poll_fail_ns", "value": 0},
+                {"name": "halt_poll_success_ns", "value": (vcpu.polled_s * 1e9) as u64},
+            ],
+            "qom-path": cpu_path(machine, at),
+        })
+    });
+    Value::Array(cpus.collect())
+}
+
 pub(crate) fn query_hotpluggable_cpus(machine: &Machine) -> Value {
     let places = (0..machine.max_vcpus()).rev().map(|index| {
         let mut place = json!({

@@ -14,6 +14,9 @@ pub struct Load {
     pub threads: Option<u32>,
     /// The CPU demand of QEMU's own threads while the guest runs, in cores.
     pub emulator_cpu: f64,
+    /// The fraction of the idle time of its vCPUs in which KVM polls, because the guest wakes within `halt_poll_ns`. It was 0.77 in
+    /// tests/data/recordings/halt-polling.txt.
+    pub halt_polling: f64,
     /// The memory of the processes without page cache and shared memory, in MiB.
     pub memory_mib: Curve,
     /// The shared memory and tmpfs in MiB. The kernel counts them as page cache, but cannot reclaim them.
@@ -38,6 +41,7 @@ impl Default for Load {
             cpu: Curve::Constant(0.05),
             threads: None,
             emulator_cpu: 0.01,
+            halt_polling: 0.0,
             memory_mib: Curve::Constant(256.0),
             shmem_mib: Curve::Constant(0.0),
             files_mib: 128.0,

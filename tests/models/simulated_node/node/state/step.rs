@@ -82,7 +82,10 @@ impl Node {
         for (container, (cpu_demand, used)) in self.containers.values_mut().zip(rest) {
             container.advance(now, dt, *cpu_demand, *used);
         }
-        let used: f64 = shares.iter().sum();
+        let mut used: f64 = shares.iter().sum();
+        for vm in self.vms.values_mut() {
+            used += vm.poll(f64::from(node.cpus) - node.base_cpu - used, dt);
+        }
         let used = used + self.real.values().map(|vm| vm.cpu_used).sum::<f64>();
         let wanted: f64 = cpu_demands
             .iter()

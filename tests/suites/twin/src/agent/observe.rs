@@ -204,6 +204,7 @@ fn cpu_usage(vm: &Vm<'_>, cores: f64, now: u32, since: Duration) -> Reading<CpuU
         more_can_wait: false,
         busiest_vcpu: None,
         qemu_threads: None,
+        polled: Cores::ZERO,
     };
     Reading::known(usage, moment(now), Source::Cgroup)
 }
