@@ -60,6 +60,8 @@ struct GuestRanges {
     ranges: Arc<[ScalingRange]>,
     /// The last line of each resource in the journal.
     logged: BTreeMap<Resource, String>,
+    /// The notes of its preparations that the journal has.
+    notes: BTreeSet<String>,
     /// Whether the guest was managed at the start of the agent, which would otherwise log two lines for each guest.
     is_from_start: bool,
     /// The time since which a range is unknown, as that of the memory is during a boot, or depends on a boot that is not measured.
@@ -117,6 +119,12 @@ impl Ranges {
         guest.is_some_and(|guest| {
             std::mem::replace(&mut guest.repair, repair).is_none() && repair.is_some()
         })
+    }
+
+    /// Whether the journal lacks this `note` of a preparation of `vm`. From now on, it counts as logged.
+    pub(super) fn is_new_note(&mut self, vm: VmId, note: &str) -> bool {
+        let guest = self.guests.get_mut(&vm);
+        guest.is_none_or(|guest| guest.notes.insert(note.to_owned()))
     }
 
     /// Has `vm` assessed again, because a command can have changed its record.
