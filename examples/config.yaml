@@ -236,7 +236,7 @@ profiles:
       min: 2
       # The maximum number of cores, 0.1 to 4096. Default: the VM's sockets x cores. A VM with more cores shrinks to the
       # maximum only as its need allows. Each minimum and maximum can also be a percentage of the configured size: 200%.
-      # With a higher maximum for memory too, vCPUs grow only by the factor that the memory can count on.
+      # A guest gets no more vCPUs if the memory that came with its load would then no longer fit.
       max: 16
     memory:
       # The minimum memory. Default: a quarter of the VM's "memory", at least 1 GiB and at least the VM's "balloon".

@@ -51,7 +51,7 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
     });
     let full = known.and_then(|memory| full_node(&of_memory, memory, snapshot, &settings.host));
 
-    vcpus_for_memory::apply(&mut of_cpu, &of_memory, &short_ranges, snapshot);
+    vcpus_for_memory::apply(&mut of_cpu, &of_memory, &short_ranges, snapshot, learned);
     cpu_capacity::apply(&mut of_cpu, snapshot, &settings.host);
     for grant in &mut of_cpu {
         grant.test_before_unplugging();

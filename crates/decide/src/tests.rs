@@ -35,6 +35,7 @@ mod starts;
 mod stored;
 mod transfer;
 mod turns;
+mod vcpus_for_memory;
 mod visits;
 mod when_needed;
 

@@ -35,7 +35,7 @@ fn calm(kind: PressureKind) -> Duration {
         // A killed program takes time to start again and to fill the memory.
         PressureKind::OomKill => 300,
         PressureKind::Pressure | PressureKind::Full | PressureKind::CacheMisses => 30,
-        PressureKind::AtLimit => 10,
+        PressureKind::AtLimit | PressureKind::MemoryLimit | PressureKind::NodeMemoryLimit => 10,
     })
 }
 

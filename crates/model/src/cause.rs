@@ -23,6 +23,16 @@ pub enum GrowthLimit {
     Text(String),
 }
 
+/// What limits the memory that a guest can count on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum MemoryLimit {
+    /// Its maximum, or the size up to which it can grow while it runs.
+    Guest,
+    /// The memory that the node can spare.
+    Node,
+}
+
 /// The reason why the agent reclaims memory or vCPUs from a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "snake_case")]

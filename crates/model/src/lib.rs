@@ -81,8 +81,8 @@ pub use bound::{AdminLimits, Bound, Percentage, RelativeLimits};
 pub use capability::{Capabilities, Capability, Setting, Start};
 pub use capability_cause::CapabilityCause;
 pub use cause::{
-    BudgetUnit, FixedBy, GrowthLimit, HandOverObstacle, MethodObstacle, Missing, NoAnswer, Per,
-    ReclaimCause,
+    BudgetUnit, FixedBy, GrowthLimit, HandOverObstacle, MemoryLimit, MethodObstacle, Missing,
+    NoAnswer, Per, ReclaimCause,
 };
 pub use cluster::{ClusterFindings, VmPresence};
 pub use cluster_warning::ClusterWarning;
@@ -108,7 +108,7 @@ pub use learned_state::LearnedState;
 pub use ledger::{
     Budget, BudgetUse, Consumption, Hours, LedgerSettings, Period, PeriodConsumption, Price, Prices,
 };
-pub use limits::{Limits, vcpus_for_memory};
+pub use limits::Limits;
 pub use live_sizes::{FileUpdate, LiveSize, LiveSizes, MemoryTarget, Safeguards, SetBy, Upkeep};
 pub use memory_account::MemoryAccount;
 pub use memory_demand::{

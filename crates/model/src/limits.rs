@@ -16,8 +16,6 @@ const fn least_memory(kind: GuestKind) -> Mib {
 }
 /// The least CPU of a guest without a configured minimum.
 const LEAST_CPU: Cores = Cores::whole(1);
-/// The methods move memory in steps, so they can end this far below a maximum.
-const MEMORY_STEP: Mib = Mib(128);
 /// A number of CPUs that no node exceeds.
 const ALL_CPUS: Cores = Cores::whole(8192);
 
@@ -106,14 +104,6 @@ impl VmSettings {
             || self.maximum(Resource::Memory, configured).is_some()
     }
 
-    /// The memory up to which a guest may grow, if that also limits its vCPUs: see [`vcpus_for_memory`].
-    pub fn memory_that_vcpus_follow(&self, configured: &ConfiguredOptions) -> Option<Mib> {
-        self.maximum(Resource::Cpu, configured)?;
-        let max = Mib::from_f64(self.maximum(Resource::Memory, configured)?.value());
-        let is_scaled = self.memory.method != crate::MemoryMethod::Off;
-        (is_scaled && max > configured.most_memory()).then_some(max)
-    }
-
     /// The highest maximum of `resource` that is set for a guest with the options `configured`, also in a window of the
     /// schedule. A built-in maximum does not count.
     pub fn maximum(&self, resource: Resource, configured: &ConfiguredOptions) -> Option<Amount> {
@@ -147,23 +137,6 @@ impl VmSettings {
                 .map(Amount::Memory),
         }
     }
-}
-
-/// The most vCPUs for a guest that can count on this much of its memory's `max`. Programs start a worker for each CPU, so more CPUs
-/// without more memory end in an OOM kill. `None` for a container that has all CPUs of its node.
-pub fn vcpus_for_memory(configured: &ConfiguredOptions, counts_on: Mib, max: Mib) -> Option<Cores> {
-    let plain = configured.unprepared();
-    let times = |memory: Mib| {
-        let factor = (memory.as_f64() / plain.most_memory().as_f64()).max(1.0);
-        Some(plain.cpu_size()?.as_f64() * factor)
-    };
-    // A percentage of the cores is rounded up too, so equal percentages give equal results.
-    let vcpus = if counts_on + MEMORY_STEP >= max {
-        times(max)?.ceil()
-    } else {
-        times(counts_on)?.floor()
-    };
-    Some(Cores::from_f64(vcpus))
 }
 
 fn default_cpu_max(settings: &VmSettings, configured: &ConfiguredOptions) -> Cores {
@@ -285,18 +258,6 @@ mod tests {
         vm.before_prepare.has_added_cores = true;
         vm.before_prepare.memory = Some((Mib::gib(8), None, None));
         assert_eq!(most(&settings, vm), (8.0, Mib::gib(16)));
-    }
-
-    #[test]
-    fn equal_percentages_give_the_vcpus_their_whole_maximum() {
-        let vm = ConfiguredOptions {
-            vcpus: Some(3),
-            ..configured(8, None)
-        };
-        for (counts_on, vcpus) in [(4, 3), (8, 3), (11, 4), (12, 5)] {
-            let most = vcpus_for_memory(&vm, Mib::gib(counts_on), Mib::gib(12));
-            assert_eq!(most, Some(Cores::whole(vcpus)));
-        }
     }
 
     #[test]

@@ -30,6 +30,8 @@ pub enum Problem {
     Unmeasured(VmId, Resource),
     /// A guest does not bring plugged vCPUs online.
     OfflineVcpus(VmId),
+    /// A guest needs more vCPUs, and has too little memory for them.
+    VcpusLackMemory(VmId),
     /// A guest reports that its memory is full, but does not grow, because the node does not see that memory in use.
     UnconfirmedNeed(VmId),
     /// A prepared VM is not managed on this node, but would be on another one.
@@ -110,6 +112,7 @@ impl fmt::Display for Problem {
             Self::Unmeasured(vm, resource) => write!(f, "vm-{vm}-{}-unmeasured", resource.key()),
             Self::KeptSmall(vm, resource) => write!(f, "vm-{vm}-{}-reduced", resource.key()),
             Self::OfflineVcpus(vm) => write!(f, "vm-{vm}-cpu-offline"),
+            Self::VcpusLackMemory(vm) => write!(f, "vm-{vm}-cpu-memory"),
             Self::UnconfirmedNeed(vm) => write!(f, "vm-{vm}-memory-unconfirmed"),
             Self::NotSelected(vm) => write!(f, "vm-{vm}-selection"),
             Self::Unreadable(vm) => write!(f, "vm-{vm}-unreadable"),
@@ -144,7 +147,7 @@ impl Problem {
             | Self::KeptSmall(_, resource)
             | Self::Unmeasured(_, resource)
             | Self::ChangeBlocked(_, resource) => Some(*resource),
-            Self::OfflineVcpus(_) => Some(Resource::Cpu),
+            Self::OfflineVcpus(_) | Self::VcpusLackMemory(_) => Some(Resource::Cpu),
             Self::UnconfirmedNeed(_) => Some(Resource::Memory),
             Self::Quorum
             | Self::NotSelected(_)
@@ -192,6 +195,7 @@ impl Problem {
             ["vm", id, key, "unmeasured"] => Some(Self::Unmeasured(vm(id)?, resource(key)?)),
             ["vm", id, key, "reduced"] => Some(Self::KeptSmall(vm(id)?, resource(key)?)),
             ["vm", id, "cpu", "offline"] => Some(Self::OfflineVcpus(vm(id)?)),
+            ["vm", id, "cpu", "memory"] => Some(Self::VcpusLackMemory(vm(id)?)),
             ["vm", id, "memory", "unconfirmed"] => Some(Self::UnconfirmedNeed(vm(id)?)),
             ["vm", id, "selection"] => Some(Self::NotSelected(vm(id)?)),
             ["vm", id, "unreadable"] => Some(Self::Unreadable(vm(id)?)),
@@ -246,6 +250,7 @@ mod tests {
             (Problem::Program(vm), "vm-101-program"),
             (Problem::Killed(Some(vm)), "vm-101-killed"),
             (Problem::OfflineVcpus(vm), "vm-101-cpu-offline"),
+            (Problem::VcpusLackMemory(vm), "vm-101-cpu-memory"),
             (Problem::UnconfirmedNeed(vm), "vm-101-memory-unconfirmed"),
             (Problem::NotSelected(vm), "vm-101-selection"),
             (Problem::NextStart(vm), "vm-101-start"),

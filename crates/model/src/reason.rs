@@ -5,8 +5,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Amount, BudgetUnit, FixedBy, GrowthLimit, HandOverObstacle, Method, MethodObstacle, Mib,
-    Missing, Mode, Moment, NoAnswer, NodeName, Per, Percent, ReclaimCause, Resource,
+    Amount, BudgetUnit, FixedBy, GrowthLimit, HandOverObstacle, MemoryLimit, Method,
+    MethodObstacle, Mib, Missing, Mode, Moment, NoAnswer, NodeName, Per, Percent, ReclaimCause,
+    Resource,
 };
 
 /// The reason for a change, or for no change.
@@ -314,11 +315,16 @@ pub enum Reason {
         #[serde(rename = "promised")]
         committed: Option<Amount>,
     },
-    /// The memory of the guest cannot grow far enough for more vCPUs.
+    /// The memory that came with the guest's load would no longer fit if it grew like the vCPUs.
     VcpusFollowMemory {
         /// The memory that the guest can count on.
         memory: Amount,
+        limit: MemoryLimit,
+        /// The CPU that the policy wants.
+        wants: Amount,
     },
+    /// The guest's load takes memory so fast that more vCPUs must wait until it is known how much.
+    MemoryStillRises,
     /// No other node could run a larger guest after a failover.
     NoFailoverFit {
         /// The most that another node could give the guest.

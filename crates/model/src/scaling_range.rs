@@ -75,11 +75,6 @@ pub enum Hindrance {
         /// Whether the node runs VMs that give no memory for growth, because they are not managed or have no limit for their memory.
         has_vms_without_range: bool,
     },
-    /// The vCPUs grow only by the factor that the memory can count on.
-    FollowsMemory {
-        /// That memory.
-        memory: f64,
-    },
     NotAutomatic,
     MethodOff,
     /// The agent leaves the resource alone, because a limit looks like a percentage without its sign.

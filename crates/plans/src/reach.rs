@@ -4,7 +4,7 @@
 use vm_autoscale_model::{
     Amount, Capability, CapabilityCause, ConfiguredOptions, Cores, CpuMethod, GrowthRange,
     GuestKind, GuestReach, Hindrance, Limits, MemoryMethod, Method, Mib, Mode, Reach, Resource,
-    ScalingRange, Span, VmSettings, vcpus_for_memory,
+    ScalingRange, Span, VmSettings,
 };
 use vm_autoscale_observe::Inspection;
 use vm_autoscale_pve::Hotplug;
@@ -45,35 +45,13 @@ pub(super) fn top(growth: GrowthRange, resource: Resource) -> Option<f64> {
 
 impl Guest<'_> {
     pub(super) fn reach(&self) -> GuestReach {
-        let [mut cpu, memory] = Resource::ALL.map(|resource| self.range(resource));
-        let figures_of_cpu = self.figures(&cpu);
-        self.follow_memory(&mut cpu, &memory);
+        let [cpu, memory] = Resource::ALL.map(|resource| self.range(resource));
         GuestReach {
-            cpu: figures_of_cpu,
+            cpu: self.figures(&cpu),
             memory: self.figures(&memory),
             needs_prepare: false,
             not_advised: self.found.advice.not_advised.clone(),
             ranges: vec![cpu, memory],
-        }
-    }
-
-    /// Lowers the range of the `cpu` to the vCPUs that the range of the `memory` allows.
-    fn follow_memory(&self, cpu: &mut ScalingRange, memory: &ScalingRange) {
-        let counts_on = match memory.hindrance {
-            Some(Hindrance::Unknown { .. }) => return,
-            Some(Hindrance::NodeLacksMemory { most, .. }) => most,
-            _ => memory.most,
-        };
-        let adds_vcpus = !self
-            .methods(Resource::Cpu)
-            .any(|(method, _)| method.limits_cpu_time());
-        let max = self.own.memory_that_vcpus_follow(&self.next);
-        let most = max.and_then(|max| vcpus_for_memory(&self.next, Mib::from_f64(counts_on), max));
-        let most = most.map_or(cpu.most, |most| most.as_f64().max(cpu.min));
-        if cpu.hindrance.is_none() && adds_vcpus && most < cpu.most {
-            cpu.most = most;
-            cpu.hindrance = Some(Hindrance::FollowsMemory { memory: counts_on });
-            cpu.text = cpu.sentence(self.found.vmid);
         }
     }
 

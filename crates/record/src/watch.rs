@@ -472,7 +472,8 @@ impl ProblemTracker {
             let assessed = || report.and_then(|report| report.guest(verdict.vm));
             let problem = match snapshot.vms.get(&verdict.vm) {
                 Some(vm) if is_ordinary(verdict, vm, settings) => {
-                    is_under_pressure(verdict, vm).then(|| shortage(verdict, assessed()))
+                    let what = Problem::AtMax(verdict.vm, verdict.resource);
+                    is_under_pressure(verdict, vm).then(|| shortage(what, verdict, assessed()))
                 }
                 _ => problem(verdict, settings, assessed),
             };
@@ -542,10 +543,13 @@ fn program_problem(vm: &VmView, settings: &Settings) -> Option<String> {
     Some(present::failed_program(&own.command, why))
 }
 
-/// The problem of a VM that is under pressure and has no method, with the event.
-fn shortage(verdict: &Verdict, assessed: Option<&GuestNeed>) -> (Problem, EventKind) {
-    let what = Problem::AtMax(verdict.vm, verdict.resource);
-    let why = present::starved_without_method(verdict, assessed);
+/// The problem `what` of a guest that is starved below its maximum, with the event.
+fn shortage(
+    what: Problem,
+    verdict: &Verdict,
+    assessed: Option<&GuestNeed>,
+) -> (Problem, EventKind) {
+    let why = present::starved_below_maximum(verdict, assessed);
     (what.clone(), EventKind::Degraded { what, why })
 }
 
@@ -558,6 +562,9 @@ fn problem<'a>(
     let (vm, resource) = (verdict.vm, verdict.resource);
     let why = match verdict.reason {
         Reason::AtMax { .. } | Reason::AtCeiling { .. } => verdict.way_to_grow(assessed()),
+        Reason::VcpusFollowMemory { .. } => {
+            return Some(shortage(Problem::VcpusLackMemory(vm), verdict, assessed()));
+        }
         _ => present::verdict_problem(verdict, &settings.host)?,
     };
     let (problem, needed) = match &verdict.reason {

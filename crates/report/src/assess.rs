@@ -10,7 +10,7 @@ use super::past::Past;
 use super::resize::Resize;
 use vm_autoscale_model::present::{CONFIG_FILE, range_section};
 use vm_autoscale_model::report::{
-    GrowthStep, GuestNeed, NextCommand, PressureEvent, ResourceNeed, SizeVerdict,
+    GrowthStep, GuestNeed, NextCommand, PressureEvent, PressureKind, ResourceNeed, SizeVerdict,
 };
 use vm_autoscale_model::{
     Candidate, ConfiguredOptions, Cores, GuestKind, Mib, Moment, NodeName, Power, Resource,
@@ -177,6 +177,9 @@ impl Assessor {
             memory,
         );
         memory.may_be_cache = reading.may_be_cache;
+        if let Ok(settings) = &settings {
+            advise_memory_for_vcpus(&mut cpu, &mut memory, &resize, settings, &configured);
+        }
         if reading.power != Power::Stopped {
             memory.missing.extend(reading.memory_need.clone().err());
         }
@@ -269,6 +272,37 @@ impl Assessor {
             GuestKind::Lxc => own.cores.or(self.facts.cpus)?,
         });
         Some(own.cpulimit.map_or(cpus, |limit| limit.min(cpus)).as_f64())
+    }
+}
+
+/// Replaces the advice of more cores by that of more memory, if the agent refuses vCPUs for lack of memory. That advice is enough even if
+/// all of the guest's memory came with its load.
+fn advise_memory_for_vcpus(
+    cpu: &mut ResourceNeed,
+    memory: &mut ResourceNeed,
+    resize: &Resize<'_>,
+    settings: &VmSettings,
+    configured: &ConfiguredOptions,
+) {
+    let is_at_own_limit = cpu.has_lasting(PressureKind::MemoryLimit);
+    if !is_at_own_limit && !cpu.has_lasting(PressureKind::NodeMemoryLimit) {
+        return;
+    }
+    cpu.advised = None;
+    cpu.grow_to = None;
+    if is_at_own_limit
+        && let (Some(cores), Some(recommended)) = (cpu.has, cpu.size)
+        && let Some(peak) = memory.peak
+    {
+        let size = resize.sufficient(Resource::Memory.amount(peak * recommended / cores));
+        memory.no_advice = None;
+        if resize.can_grow(size, settings, configured) {
+            memory.advised = None;
+            memory.grow_to = Some(size.value().max(memory.maximum.unwrap_or_default()));
+        } else {
+            memory.size = Some(size.value());
+            memory.advised = memory.size;
+        }
     }
 }
 

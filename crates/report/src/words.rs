@@ -3,7 +3,7 @@
 use strum::VariantArray;
 
 use super::judge::{IDLE_CORES, TIGHT};
-use vm_autoscale_model::present::counted;
+use vm_autoscale_model::present::{FREE_MEMORY_ON_NODE, counted};
 use vm_autoscale_model::report::{
     DaysOfData, GuestNeed, NeedReport, NoAdvice, PressureEvent, PressureKind, ResourceNeed,
     SizeVerdict,
@@ -186,6 +186,9 @@ pub fn reasons(resource: Resource, need: &ResourceNeed) -> Vec<String> {
                     .iter()
                     .map(|it| pressure_event(resource, it)),
             );
+            if need.has_lasting(PressureKind::NodeMemoryLimit) {
+                lines.push(FREE_MEMORY_ON_NODE.to_owned());
+            }
             if need.verdict == SizeVerdict::Idle {
                 lines.push(format!("nearly always below {IDLE_CORES} cores"));
             }
@@ -268,6 +271,12 @@ pub fn pressure_event(resource: Resource, pressure_event: &PressureEvent) -> Str
         PressureKind::CacheMisses => "kept reading from disk with a full page cache",
         PressureKind::AtLimit if lasts => "needs more than the agent can give",
         PressureKind::AtLimit => "needed more than the agent could give",
+        PressureKind::MemoryLimit if lasts => "has too little memory for more vCPUs",
+        PressureKind::MemoryLimit => "had too little memory for more vCPUs",
+        PressureKind::NodeMemoryLimit if lasts => {
+            "gets too little memory from the node for more vCPUs"
+        }
+        PressureKind::NodeMemoryLimit => "got too little memory from the node for more vCPUs",
     };
     if !lasts {
         format!("{what} at {size}, last on {}", day(pressure_event.last))

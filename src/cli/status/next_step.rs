@@ -82,7 +82,7 @@ fn reasons(vm: &VmState, now: Moment) -> String {
     steps.join("; ")
 }
 
-/// The size that a resource at its maximum or its ceiling needs, if that is more than it has.
+/// The size that a resource at one of its limits needs, if that is more than it has.
 pub(in crate::cli) fn unmet_need(resource: &ResourceState) -> Option<Amount> {
     resource.reason.unmet_need(resource.need.get())
 }

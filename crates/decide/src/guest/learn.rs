@@ -208,6 +208,9 @@ impl Evaluation<'_> {
             self.record_cache_growth(vm, method, &usage, state);
         }
         let (want, peak_size, question) = self.run_policy(vm, methods, &range, &usage, state);
+        if resource == Resource::Cpu {
+            self.record_load_memory(vm, method, &want, state);
+        }
         Ok(PolicyAnswer {
             usage,
             under_pressure,

@@ -15,6 +15,7 @@ mod lead;
 pub(crate) mod learn;
 pub(crate) mod least_size;
 pub(crate) mod live;
+mod load_memory;
 mod measure;
 pub(crate) mod measured;
 pub(crate) mod methods;

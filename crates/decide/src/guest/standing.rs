@@ -1,7 +1,7 @@
 //! Which guest and resource a decision is about, and what the settings say about it. All stages read this.
 
 use vm_autoscale_model::{
-    Allow, Capability, GuestKind, Method, Mib, Mode, OpenWindow, Resource, VmId, VmName, VmView,
+    Allow, Capability, GuestKind, Method, Mode, OpenWindow, Resource, VmId, VmName, VmView,
 };
 
 use super::Evaluation;
@@ -22,8 +22,6 @@ pub(crate) struct Standing {
     pub(crate) may_plug: bool,
     /// See [`vm_autoscale_model::VmSettings::has_memory_range`]. False for CPU.
     pub(crate) has_range: bool,
-    /// See [`vm_autoscale_model::VmSettings::memory_that_vcpus_follow`]. `None` for memory.
-    pub(crate) follows_memory: Option<Mib>,
     pub(crate) windows: Vec<OpenWindow>,
     pub(crate) allow: Allow,
 }
@@ -42,7 +40,6 @@ impl Standing {
             has_opted_out: false,
             may_plug: false,
             has_range: false,
-            follows_memory: None,
             windows: Vec::new(),
             allow: Allow::default(),
         }
@@ -57,10 +54,6 @@ impl Evaluation<'_> {
             && settings.uses(Method::VirtioMem, &vm.configured_options)
             && self.widest.memory_max > vm.memory.configured
             && matches!(vm.can.virtio_mem, Some(Capability::Now { .. }));
-        let follows_memory = match resource {
-            Resource::Cpu => self.own.memory_that_vcpus_follow(&vm.configured_options),
-            Resource::Memory => None,
-        };
         let windows = self.current.windows.iter();
         let windows = windows.map(|(window, until)| OpenWindow {
             name: window.name.clone(),
@@ -73,7 +66,6 @@ impl Evaluation<'_> {
             has_opted_out: self.has_opted_out,
             may_plug,
             has_range: self.has_range && self.is_memory_of_node(vm, resource),
-            follows_memory,
             windows: windows.collect(),
             allow: self.own.allow,
             ..Standing::without_settings(vm, resource)

@@ -9,6 +9,7 @@ use super::boots::Boots;
 use super::cache_growth::{CacheGrowth, CacheReads};
 use super::kills::Kills;
 use super::lead::Lead;
+use super::load_memory::LoadMemory;
 use super::offline_vcpus::OfflineVcpus;
 use super::recent_need::RecentNeed;
 use super::virtio_mem::Plugging;
@@ -64,6 +65,9 @@ pub(crate) struct ResourceLearned {
     /// Whether the guest brings plugged vCPUs online. Empty for memory.
     #[serde(default, skip_serializing_if = "OfflineVcpus::is_empty")]
     pub(crate) offline_vcpus: OfflineVcpus,
+    /// The memory that came with the CPU load. Empty for memory.
+    #[serde(default, skip_serializing_if = "LoadMemory::is_empty")]
+    pub(crate) load_memory: LoadMemory,
     /// What a boot takes of a ceiling. Empty for CPU.
     #[serde(default, skip_serializing_if = "Boots::is_empty")]
     pub(crate) boots: Boots,
@@ -230,6 +234,7 @@ impl ResourceLearned {
         self.keep_cache_until = None;
         self.balloon = BalloonState::default();
         self.offline_vcpus = OfflineVcpus::default();
+        self.load_memory = LoadMemory::default();
         self.boots = Boots::default();
         self.lead = None;
         self.cache_growth = None;

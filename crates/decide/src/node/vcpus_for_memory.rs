@@ -1,13 +1,17 @@
-//! Limits the vCPUs of a guest with both maximums to [the factor that its memory can count on](vcpus_for_memory).
+//! A guest gets its vCPUs, unless the memory that came with its present load would no longer fit.
+//!
+//! That memory is taken to grow like the vCPUs, and must fit into what the guest can count on. The configured size and the minimum are
+//! never refused. A guest that reports no memory has no such limit.
 
 use std::collections::BTreeMap;
 
 use vm_autoscale_model::{
-    Amount, GrowthLimit, Mib, Reason, Size, Snapshot, VmId, vcpus_for_memory,
+    Amount, GrowthLimit, MemoryLimit, Mib, Reason, Resource, Size, Snapshot, VmId, VmView,
 };
 
 use super::grant::Grant;
 use crate::guest::allowance::Step;
+use crate::learned::{Learned, NeedOfLoad};
 
 /// Cuts the scale-ups in `of_cpu`. `short_ranges` has the growth of those guests whose maximum the node cannot back.
 pub(crate) fn apply(
@@ -15,43 +19,60 @@ pub(crate) fn apply(
     of_memory: &[&mut Grant],
     short_ranges: &BTreeMap<VmId, Mib>,
     snapshot: &Snapshot,
+    learned: &Learned,
 ) {
-    for grant in of_cpu
-        .iter_mut()
-        .filter(|g| g.allocation_delta() > Size::ZERO)
-    {
+    for grant in of_cpu {
         let id = grant.standing().vm;
-        let (Some(max), Some(vm)) = (grant.standing().follows_memory, snapshot.vms.get(&id)) else {
-            continue;
-        };
-        let configured = &vm.configured_options;
-        let size = configured.unprepared().most_memory();
-        let memory = of_memory.iter().find(|g| g.standing().vm == id);
-        let reachable = memory
-            .and_then(|g| g.allowed().max)
-            .map_or(size, |it| Size::from(it).to_mib());
-        let counts_on = short_ranges
-            .get(&id)
-            .map_or(reachable, |growth| reachable.min(size + *growth));
-        if let Some(most) = vcpus_for_memory(configured, counts_on, max) {
-            cut(grant, most.into(), Amount::Memory(counts_on));
+        if grant.allocation_delta() > Size::ZERO
+            && let Some(need) = learned.state(id, Resource::Cpu).load_memory.need()
+            && let Some(vm) = snapshot.vms.get(&id)
+        {
+            let memory = of_memory.iter().find(|g| g.standing().vm == id);
+            let max = memory.and_then(|g| g.allowed().max);
+            let (counts_on, limit) = counts_on(vm, max, short_ranges.get(&id).copied());
+            cut(grant, need, counts_on, limit);
         }
     }
 }
 
-/// Cuts the scale-up of `grant` to the `most` that this `memory` allows, but not below the guest's minimum.
-fn cut(grant: &mut Grant, most: Size, memory: Amount) {
-    let most = most.max(grant.allowed().min.map_or(Size::ZERO, Size::from));
+/// The memory that `vm` can count on, if it can reach `max`, and the node can spare this `growth`.
+fn counts_on(vm: &VmView, max: Option<Amount>, growth: Option<Mib>) -> (Mib, MemoryLimit) {
+    let size = vm.configured_options.most_memory();
+    let reachable = max.map_or(size, |max| Size::from(max).to_mib());
+    match growth {
+        Some(growth) if size + growth < reachable => (size + growth, MemoryLimit::Node),
+        _ => (reachable, MemoryLimit::Guest),
+    }
+}
+
+/// Cuts the scale-up of `grant` to the vCPUs with which this `need` stays within `counts_on`.
+fn cut(grant: &mut Grant, need: NeedOfLoad, counts_on: Mib, limit: MemoryLimit) {
+    let min = grant.allowed().min.map_or(Size::ZERO, Size::from);
+    let owed = grant.allowed().scale_up.owed;
     let Some(Step { method, to }) = &mut grant.step else {
         return;
     };
-    if *to <= most || method.method.limits_cpu_time() {
+    let spare = Size::from(counts_on) - need.before;
+    let most_with = |memory: Size| {
+        let vcpus = Size((method.allocation.0 * spare.0 / memory.0).floor());
+        vcpus.max(min).max(method.allocation + owed)
+    };
+    let most = most_with(need.expected);
+    let memory = Amount::Memory(counts_on);
+    if *to <= most {
         return;
     }
     if method.grows_to(most) {
         let wanted = std::mem::replace(to, most);
         grant.cut_short(wanted, GrowthLimit::Memory(memory));
+    } else if method.grows_to(most_with(need.taken)) {
+        grant.cancel(Reason::MemoryStillRises);
     } else {
-        grant.cancel(Reason::VcpusFollowMemory { memory });
+        let wants = method.amount(*to);
+        grant.cancel(Reason::VcpusFollowMemory {
+            memory,
+            limit,
+            wants,
+        });
     }
 }

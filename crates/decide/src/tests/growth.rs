@@ -182,27 +182,6 @@ fn a_stop_returns_all_memory_that_was_taken_for_growth() {
 }
 
 #[test]
-fn with_both_maximums_vcpus_grow_only_by_the_factor_that_the_memory_can_count_on() {
-    for (capacity, vcpus) in [(49 * GIB, 2), (56 * GIB, 3), (62 * GIB, 4)] {
-        let mut node = without_ranges();
-        node.capacity = capacity;
-        node.harness.profile().cpu.max = Some(Cores::whole(8));
-        node.harness.profile().memory.max = Some(Mib::gib(16));
-        for _ in 0..30 {
-            let has = node.harness.vm(101).cpu.vcpus.get().unwrap();
-            node.harness.vm(101).cpu.usage = cpu_usage(has.into());
-            node.step();
-        }
-        assert_eq!(node.harness.vm(101).cpu.vcpus.get(), Some(vcpus));
-        let reason = node.harness.reason(101, Resource::Cpu);
-        assert!(
-            matches!(reason, Reason::VcpusFollowMemory { .. }),
-            "{reason}"
-        );
-    }
-}
-
-#[test]
 fn the_sizes_and_the_growth_stay_within_the_bound() {
     let mut node = just_fitting();
     assert!(!rise(&mut node, 0, 23 * GIB));

@@ -236,6 +236,7 @@ impl Problem {
             Self::Unmeasured(_, resource) => format!("{resource} cannot be measured or changed"),
             Self::Unreadable(_) => "settings are unreadable or invalid".to_owned(),
             Self::OfflineVcpus(_) => "leaves new vCPUs offline".to_owned(),
+            Self::VcpusLackMemory(_) => "has too little memory for more vCPUs".to_owned(),
             Self::UnconfirmedNeed(_) => "reports a need that the node does not see".to_owned(),
             Self::NotSelected(_) => "prepared, but not managed on its node".to_owned(),
             Self::Program(_) => "the policy program does not answer".to_owned(),
@@ -291,6 +292,7 @@ fn solved(problem: &Problem, guest: &str) -> String {
             format!("the {guest}'s {resource} can be changed again")
         }
         Problem::OfflineVcpus(_) => "the guest has no offline vCPUs".to_owned(),
+        Problem::VcpusLackMemory(_) => format!("the {guest} no longer lacks memory for vCPUs"),
         Problem::UnconfirmedNeed(_) => {
             format!("the {guest} no longer lacks memory for a need that the node does not see")
         }

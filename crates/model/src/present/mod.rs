@@ -31,10 +31,10 @@ pub use guests::{
 };
 pub use next_change::{CHANGE_IN_PROGRESS, outlook, sufficient_sizes};
 pub use problem::{
-    blocked_change, failed_channel, failed_heartbeat, failed_program, kept_small,
-    killed_in_container, killed_process, killed_vm, outdated_shared_files, possible_pause,
-    quorum_problem, selected_only_here, selected_only_there, silent_pve_api, slow_program,
-    starved_without_method, unchanged, unknown_guest, verdict_problem,
+    FREE_MEMORY_ON_NODE, blocked_change, failed_channel, failed_heartbeat, failed_program,
+    kept_small, killed_in_container, killed_process, killed_vm, outdated_shared_files,
+    possible_pause, quorum_problem, selected_only_here, selected_only_there, silent_pve_api,
+    slow_program, starved_below_maximum, unchanged, unknown_guest, verdict_problem,
 };
 pub use reason::Tone;
 pub use rule::{adaptive_rule, cache_rule};

@@ -3,7 +3,8 @@
 use super::reason::just_changed;
 use super::text::remaining;
 use crate::{
-    Amount, FixedBy, GuestKind, Moment, NextShrink, Outlook, Reason, Resource, Verdict, VmId,
+    Amount, FixedBy, GuestKind, MemoryLimit, Moment, NextShrink, Outlook, Reason, Resource,
+    Verdict, VmId,
 };
 
 /// The end of the sentence "Acts when …" during a change.
@@ -143,7 +144,14 @@ impl Reason {
                     "{wanted} are free on the node, or the node has had free capacity for 5 minutes"
                 )
             }
-            Self::VcpusFollowMemory { .. } => format!("the {guest} can count on more memory, or has no `memory.max`"),
+            Self::VcpusFollowMemory { limit, .. } => format!(
+                "{}; if its programs need no memory for each CPU, raise `cpu.min`",
+                match limit {
+                    MemoryLimit::Guest => format!("the {guest} has more memory, or a higher `memory.max` that it can reach"),
+                    MemoryLimit::Node => "the node has more memory to spare".to_owned(),
+                }
+            ),
+            Self::MemoryStillRises => "its memory use has stopped rising".to_owned(),
             Self::NoFailoverFit { .. } => {
                 format!(
                     "another node has more {resource} free, or `host.failover_fit` no longer requires that"

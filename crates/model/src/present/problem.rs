@@ -7,8 +7,8 @@ use super::range_section;
 use super::reason::committed_suffix;
 use crate::report::{GrowthStep, GuestNeed};
 use crate::{
-    Amount, Argv, GuestKind, HostLimits, Method, MethodObstacle, Moment, NodeName, Reading, Reason,
-    Resource, Verdict, VmId, VmName, command_line, sufficient_size,
+    Amount, Argv, GuestKind, HostLimits, MemoryLimit, Method, MethodObstacle, Moment, NodeName,
+    Reading, Reason, Resource, Verdict, VmId, VmName, command_line, sufficient_size,
 };
 
 /// The reason why the agent changes no VM of the cluster; `None` if the cluster has quorum.
@@ -82,6 +82,10 @@ pub fn killed_process(at: Moment) -> String {
         "the node ran out of memory at {at}, and its OOM killer ended a process of a VM; `journalctl -k` names it"
     )
 }
+
+/// The remedy for a guest that needs more memory than its node can spare.
+pub const FREE_MEMORY_ON_NODE: &str =
+    "migrate a VM, or give other VMs `memory: {min: 50%}` so that they share their idle memory";
 
 /// The remedy for nodes that select different guests.
 const SHARE_SETTINGS: &str = "move `select` and `vms` from /etc/vm-autoscale/config.yaml to /etc/pve/vm-autoscale/config.yaml, which all nodes read";
@@ -184,8 +188,8 @@ pub fn kept_small(kind: GuestKind, verdict: &Verdict) -> Option<String> {
     ))
 }
 
-/// The problem of a VM that is starved of a resource for which it has no method. `assessed` is the guest in the report.
-pub fn starved_without_method(verdict: &Verdict, assessed: Option<&GuestNeed>) -> String {
+/// The problem of a guest that is starved of a resource below its maximum. `assessed` is the guest in the report.
+pub fn starved_below_maximum(verdict: &Verdict, assessed: Option<&GuestNeed>) -> String {
     let (resource, reason) = (verdict.resource, &verdict.reason);
     let way = verdict.way_to_grow(assessed);
     format!("is starved: it uses all of its {resource}, but {reason}; {way}")
@@ -196,6 +200,9 @@ impl Verdict {
     pub fn way_to_grow(&self, assessed: Option<&GuestNeed>) -> String {
         let kind = assessed.map(|guest| guest.kind);
         let kind = kind.or(self.method.map(Method::guest)).unwrap_or_default();
+        if let Reason::VcpusFollowMemory { limit, .. } = self.reason {
+            return way_to_more_memory(limit, assessed);
+        }
         let is_at_ceiling = matches!(
             self.reason,
             Reason::AtCeiling { .. }
@@ -232,19 +239,45 @@ impl Verdict {
                 };
                 GrowthStep::Range(Vec::from_iter(maximum.filter(is_higher)))
             });
-        let step = match step {
-            GrowthStep::PowerCycle => format!("`qm reboot {}`", self.vm),
-            GrowthStep::Range(maximums) => format!(
-                "`{}` in the configuration file",
-                range_section(kind, self.vm, &maximums)
-            ),
-        };
+        let step = growth_step(kind, self.vm, &step);
         let cache = if need.is_some_and(|need| need.may_be_cache) {
             "; a cache in the guest, such as the ZFS ARC, fills any size, so limit that first"
         } else {
             ""
         };
         format!("{step} lets it grow{cache}")
+    }
+}
+
+fn growth_step(kind: GuestKind, vm: VmId, step: &GrowthStep) -> String {
+    match step {
+        GrowthStep::PowerCycle => format!("`qm reboot {vm}`"),
+        GrowthStep::Range(maximums) => {
+            format!(
+                "`{}` in the configuration file",
+                range_section(kind, vm, maximums)
+            )
+        }
+    }
+}
+
+/// The step for a guest that gets no more vCPUs because of this `limit` of its memory.
+fn way_to_more_memory(limit: MemoryLimit, assessed: Option<&GuestNeed>) -> String {
+    match (limit, assessed.map(|guest| (guest, guest.growth_step()))) {
+        (MemoryLimit::Node, _) => FREE_MEMORY_ON_NODE.to_owned(),
+        (MemoryLimit::Guest, Some((guest, Some(step)))) => {
+            format!(
+                "{} lets it grow",
+                growth_step(guest.kind, guest.vmid, &step)
+            )
+        }
+        (MemoryLimit::Guest, Some((guest, None))) if guest.memory.advised.is_some() => {
+            format!(
+                "`vm-autoscale rightsize {}` shows a larger fixed size",
+                guest.vmid
+            )
+        }
+        (MemoryLimit::Guest, _) => "give it more memory".to_owned(),
     }
 }
 

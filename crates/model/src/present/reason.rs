@@ -264,8 +264,11 @@ impl Reason {
                 "the node had too little free {resource} recently; the {guest} waits until {wanted} are free (now {free}{})",
                 committed_suffix(committed)
             ),
-            Self::VcpusFollowMemory { memory } => {
-                format!("vCPUs grow only by the same factor as the memory, which can count on {memory}")
+            Self::VcpusFollowMemory { memory, .. } => format!(
+                "the memory that came with its load would grow with more vCPUs, beyond the {memory} that it can count on"
+            ),
+            Self::MemoryStillRises => {
+                "its load is still taking memory, which might not fit with more vCPUs".to_owned()
             }
             Self::NoFailoverFit { most, node } => {
                 format!("no other node could run the {guest} at a larger size: {node} has capacity for {most}")
@@ -370,7 +373,8 @@ impl Reason {
             }
             Self::HostFull { .. } | Self::MemoryNodesFull { .. } => (Tone::Stuck, "node is full"),
             Self::WaitsForCapacity { .. } => (Tone::Waits, "node was full"),
-            Self::VcpusFollowMemory { .. } => (Tone::Waits, "memory limit"),
+            Self::VcpusFollowMemory { .. } => (Tone::Stuck, "memory limit"),
+            Self::MemoryStillRises => (Tone::Waits, "memory rises"),
             Self::NoFailoverFit { .. } => (Tone::Waits, "failover limit"),
             Self::Unmeasured { .. } => (Tone::Stuck, "not measured"),
             // A missing method is ordinary. Where it matters, the guest has a problem.

@@ -88,10 +88,6 @@ impl ScalingRange {
                     "{resource} can count on {most} of the {max} that you allow, because the node has no more to spare. {step}."
                 )
             }
-            Hindrance::FollowsMemory { memory } => format!(
-                "{reach}: vCPUs grow only by the same factor as the memory, which can count on {}.",
-                Resource::Memory.amount(*memory)
-            ),
             Hindrance::NotAutomatic => format!(
                 "{resource} changes only when you run `vm-autoscale apply {vm}`: the mode is not auto."
             ),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{GuestNeed, ResourceNeed, SizeVerdict, is_full};
+use super::{GuestNeed, PressureKind, ResourceNeed, SizeVerdict, is_full};
 use crate::present::range_command;
 use crate::{Amount, ConfiguredOptions, Cores, GuestKind, Mib, Moment, Resource};
 
@@ -87,6 +87,13 @@ impl ConfiguredOptions {
 }
 
 impl ResourceNeed {
+    /// Whether a pressure event of this `kind` lasts.
+    pub fn has_lasting(&self, kind: PressureKind) -> bool {
+        self.pressure_events
+            .iter()
+            .any(|event| event.kind == kind && event.lasts)
+    }
+
     pub fn is_starved(&self) -> bool {
         self.verdict == SizeVerdict::Starved
     }

@@ -4,7 +4,9 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Amount, MemoryNeed, Mib, Moment, Reason, Resource, Verdict, VmView, memory_margin};
+use crate::{
+    Amount, MemoryLimit, MemoryNeed, Mib, Moment, Reason, Resource, Verdict, VmView, memory_margin,
+};
 
 /// The reads per second at which a full cache is too small: 256 pages of a database, which keep a hard disk busy.
 pub const MANY_CACHE_MISSES: Mib = Mib(2);
@@ -41,6 +43,10 @@ pub enum PressureKind {
     CacheMisses,
     /// The agent would have given the guest more than its maximum or its ceiling allows.
     AtLimit,
+    /// The guest got no more vCPUs, because its memory could not have grown with them.
+    MemoryLimit,
+    /// The same, because the node had no more memory to spare.
+    NodeMemoryLimit,
 }
 
 /// The shortages of one kind that a guest had at one size.
@@ -60,6 +66,14 @@ impl PressureKind {
     /// Whether the event alone shows that a guest is starved. A backup or a virus scan also reads with a full cache.
     pub fn is_proof(self) -> bool {
         self != Self::CacheMisses
+    }
+
+    /// Whether the agent has refused what the guest needed.
+    pub fn is_refusal(self) -> bool {
+        matches!(
+            self,
+            Self::AtLimit | Self::MemoryLimit | Self::NodeMemoryLimit
+        )
     }
 }
 
@@ -92,11 +106,13 @@ impl MemoryNeed {
 }
 
 impl Reason {
-    /// The size that a guest with `need` wants, if it is starved at its maximum or its ceiling.
+    /// The size that a guest with `need` wants, if it is starved at its maximum, at its ceiling, or for lack of memory.
     pub fn unmet_need(&self, need: Option<Amount>) -> Option<Amount> {
         match self {
             _ if self.lacks_only_margin(need) => None,
-            Self::AtMax { wants, .. } | Self::AtCeiling { wants, .. } => Some(*wants),
+            Self::AtMax { wants, .. }
+            | Self::AtCeiling { wants, .. }
+            | Self::VcpusFollowMemory { wants, .. } => Some(*wants),
             _ => None,
         }
     }
@@ -117,14 +133,20 @@ impl Verdict {
         if boots && pressure_events == [PressureKind::Pressure] {
             pressure_events.clear();
         }
-        let is_at_limit = match self.reason {
-            Reason::NoFailoverFit { .. } | Reason::MemoryNodesFull { .. } => true,
-            Reason::NoMethod { .. } if self.resource == Resource::Cpu => {
-                need.is_some_and(|need| need.value() >= has.value() * ALL_CPU)
+        let refusal = match self.reason {
+            Reason::VcpusFollowMemory { limit, .. } => Some(match limit {
+                MemoryLimit::Guest => PressureKind::MemoryLimit,
+                MemoryLimit::Node => PressureKind::NodeMemoryLimit,
+            }),
+            Reason::NoFailoverFit { .. } | Reason::MemoryNodesFull { .. } => {
+                Some(PressureKind::AtLimit)
             }
-            _ => self.reason.unmet_need(need).is_some(),
+            Reason::NoMethod { .. } if self.resource == Resource::Cpu => need
+                .is_some_and(|need| need.value() >= has.value() * ALL_CPU)
+                .then_some(PressureKind::AtLimit),
+            _ => self.reason.unmet_need(need).map(|_| PressureKind::AtLimit),
         };
-        pressure_events.extend(is_at_limit.then_some(PressureKind::AtLimit));
+        pressure_events.extend(refusal);
         pressure_events
     }
 }

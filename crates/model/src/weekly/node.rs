@@ -117,10 +117,7 @@ fn starved(guest: &GuestNeed, now: Moment) -> Option<StarvedGuest> {
                 .is_some_and(|has| has <= pressure_event.size * SAME_SIZE);
             // The other events make a managed guest grow.
             let is_unmet = if guest.managed {
-                matches!(
-                    pressure_event.kind,
-                    PressureKind::OomKill | PressureKind::AtLimit
-                )
+                pressure_event.kind == PressureKind::OomKill || pressure_event.kind.is_refusal()
             } else {
                 pressure_event.kind.is_proof()
             };

@@ -376,6 +376,9 @@ fn pressure_words(pressure_event: PressureKind) -> &'static str {
         PressureKind::Full => "almost nothing free",
         PressureKind::CacheMisses => "page cache too small",
         PressureKind::AtLimit => "at its limit",
+        PressureKind::MemoryLimit | PressureKind::NodeMemoryLimit => {
+            "too little memory for more vCPUs"
+        }
     }
 }
 

@@ -62,6 +62,7 @@ pub(super) fn absence(
             | Reason::NotExecuting { .. }
             | Reason::InProgress
             | Reason::WaitsForSlot
+            | Reason::MemoryStillRises
             | Reason::CoolingDown { .. },
         ) => Absence::Hidden,
         Some(Reason::Unmeasured { .. }) if matches!(problem, Problem::OfflineVcpus(_)) => {

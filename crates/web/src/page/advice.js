@@ -51,7 +51,7 @@ export function RecommendedSize({guest}) {
 }
 
 /** @type {Record<string, string>} */
-const PRESSURE_EVENTS = {oom_kill: 'an OOM kill', pressure: 'swapping or reclaim', full: 'fully used', cache_misses: 'constant disk reads with a full page cache', at_limit: 'at its limit'};
+const PRESSURE_EVENTS = {oom_kill: 'an OOM kill', pressure: 'swapping or reclaim', full: 'fully used', cache_misses: 'constant disk reads with a full page cache', at_limit: 'at its limit', memory_limit: 'too little memory for more vCPUs', node_memory_limit: 'too little memory on the node for more vCPUs'};
 
 /** The measurements and the advice for one resource, as sentences. @param {Guest} guest @param {Resource} resource */
 export function findings(guest, resource) {

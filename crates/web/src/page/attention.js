@@ -18,6 +18,7 @@ const OFFERED = 100;
 const CAUSES = {
   max: ['At the maximum', 'Raise the maximum.', 'grow'],
   ceiling: ['Cannot grow while running', 'Needs new settings and a power cycle (qm reboot).', 'grow'],
+  memory: ['Too little memory for more vCPUs', 'Give the guest more memory.', 'grow'],
   rightsized: ['Starved since its size was set', 'Restore the earlier size.', 'undo'],
   failover: ['Too large for a failover', 'Free memory on another node.'],
   reduced: ['Below the configured size', 'Move or stop a guest of this node.'],

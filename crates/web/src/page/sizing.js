@@ -65,7 +65,7 @@ export const UNDO_SIZE = {
 };
 
 /** The unit of each field, its size in the unit of the API, and the factor for a guest for which the report proposes no maximum. */
-const FIELDS = {cpu: {unit: 'cores', size: 1, factor: 2}, memory: {unit: 'GiB', size: 1024, factor: 1.5}};
+const FIELDS = {cpu: {unit: 'cores', size: 1, factor: 2}, memory: {unit: 'GiB', size: 1024, factor: 2}};
 
 /** The text in the field for a maximum. An empty one keeps the present maximum. @param {Guest} guest @param {Resource} resource @param {Input} input */
 function maximum(guest, resource, input) {

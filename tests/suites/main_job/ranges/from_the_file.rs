@@ -1,6 +1,6 @@
 //! `prepare: true`: when the agent prepares a VM by itself, and when it does not.
 
-use super::{FILE, await_line, await_ticks, large_node, qm, reload, run, start};
+use super::{FILE, await_line, large_node, qm, reload, run, start};
 use crate::support::command::Command;
 use crate::support::{Daemon, Node, Vm, eventually};
 
@@ -84,7 +84,7 @@ fn a_reverted_preparation_is_repeated_only_for_another_range() {
     for id in [101, 102] {
         await_line(&daemon, id, "no longer prepared");
     }
-    await_ticks(&daemon);
+    daemon.await_decisions(3);
     assert_eq!(
         daemon.log().matches("no longer prepared").count(),
         2,
@@ -99,7 +99,7 @@ fn a_reverted_preparation_is_repeated_only_for_another_range() {
     std::fs::remove_dir_all(node.path("var/lib/vm-autoscale")).unwrap();
     let daemon = start(&node, config);
     await_line(&daemon, 102, "no longer prepared");
-    await_ticks(&daemon);
+    daemon.await_decisions(3);
     for id in [101, 102] {
         assert!(!node.conf(id).contains("8192"), "{}", node.conf(id));
     }
@@ -118,7 +118,7 @@ fn the_agent_waits_for_its_mode_a_pause_a_lock_and_quorum() {
     );
     let daemon = start(&node, &format!("{FILE}    mode: recommend\n"));
     let stays_unprepared = || {
-        await_ticks(&daemon);
+        daemon.await_decisions(3);
         assert!(!node.conf(101).contains("[PENDING]"), "{}", daemon.log());
     };
     await_line(&daemon, 101, "manage 101 --prepare`, then");
@@ -130,12 +130,12 @@ fn the_agent_waits_for_its_mode_a_pause_a_lock_and_quorum() {
     stays_unprepared();
 
     node.set_conf(101, "lock", Some("backup"));
-    await_ticks(&daemon);
+    daemon.await_decisions(3);
     run(&node, "resume").succeeded();
     stays_unprepared();
 
     node.control(&Command::Quorum { quorate: false });
-    await_ticks(&daemon);
+    daemon.await_decisions(3);
     node.set_conf(101, "lock", None);
     stays_unprepared();
 
@@ -176,14 +176,28 @@ fn only_a_limit_of_root_causes_a_preparation() {
 }
 
 #[test]
-fn memory_is_prepared_when_the_driver_of_an_unknown_system_reports() {
-    let node = large_node([Vm::stock(101).without("ostype").stopped()]);
-    let daemon = start(&node, FILE);
+fn a_further_preparation_does_not_repeat_the_notes_of_the_first() {
+    let node = large_node([Vm::stock(101)]);
+    let file = |max| {
+        format!("select: {{vms: [101]}}\nvms: {{101: {{prepare: true, cpu: {{max: {max}}}}}}}")
+    };
+    let daemon = start(&node, &file(4));
     await_line(
         &daemon,
         101,
-        "CPU can reach 2 of the 8 cores that you allow: vCPUs grow only by the same factor as the memory",
+        "of the 4 cores that you allow. Run `qm reboot 101`",
     );
+    reload(&node, &daemon, &file(24));
+    daemon.says("of the 24 cores that you allow. Run `qm reboot 101`");
+    let log = daemon.log();
+    assert_eq!(log.matches("brings new vCPUs online;").count(), 1, "{log}");
+}
+
+#[test]
+fn memory_is_prepared_when_the_driver_of_an_unknown_system_reports() {
+    let node = large_node([Vm::stock(101).without("ostype").stopped()]);
+    let daemon = start(&node, FILE);
+    await_line(&daemon, 101, "CPU can reach the 8 cores that you allow.");
     await_line(&daemon, 101, "set `ostype: l26`");
     qm(&node, "start 101");
     await_line(

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use super::{await_line, await_ticks, large_node, qm, reload, run, start};
+use super::{await_line, large_node, qm, reload, run, start};
 use crate::support::container::Ct;
 use crate::support::{Node, Vm, eventually};
 
@@ -39,7 +39,7 @@ fn each_screen_and_the_journal_have_the_same_line() {
                 "{shown:?}"
             );
         }
-        await_ticks(&daemon);
+        daemon.await_decisions(3);
         assert_eq!(daemon.log().matches(line).count(), 1, "{}", daemon.log());
     }
     let unused = "WARN VM 101 has settings, but it is not managed";
@@ -69,7 +69,7 @@ fn a_preparation_raises_no_minimum_and_is_no_manual_edit() {
         "105 106",
     ] {
         run(&node, &format!("manage {line} --prepare")).succeeded();
-        await_ticks(&daemon);
+        daemon.await_decisions(3);
     }
     run(&node, "manage 104 --max-memory 200%").succeeded();
     let advice = run(&node, "prepare 104 --output-format json").json();
@@ -192,7 +192,7 @@ fn a_reload_warns_of_limits_from_manage_that_override_the_file() {
     let profile = "profiles: {default: {memory: {max: 150%}}}\n";
     let daemon = start(&node, profile);
     run(&node, "manage 101 102 --max-cpu 400% --max-memory 200%").succeeded();
-    await_ticks(&daemon);
+    daemon.await_decisions(3);
     let file = format!("{profile}vms: {{101: {{cpu: {{max: 4}}, memory: {{max: 200%}}}}}}");
     reload(&node, &daemon, &file);
     daemon.says(
@@ -200,7 +200,7 @@ fn a_reload_warns_of_limits_from_manage_that_override_the_file() {
          Run `vm-autoscale manage 101 --cpu ..`",
     );
     run(&node, "manage 101 --cpu ..").succeeded();
-    await_ticks(&daemon);
+    daemon.await_decisions(3);
     reload(&node, &daemon, &file.replace("150%", "120%"));
     daemon.says("VM 102 has limits from `manage` (cpu.max 400%, memory.max 200%), which override memory.max 120%");
     assert_eq!(

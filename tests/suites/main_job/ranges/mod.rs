@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "what fails here fails the test")]
 
 mod administration;
+mod busy;
 mod from_the_file;
 mod kinds;
 mod lines;
@@ -78,12 +79,4 @@ fn await_line(daemon: &Daemon, vm: u32, text: &str) {
     eventually(&format!("guest {vm} has the line {text:?}"), || {
         lines(daemon, vm).contains(text)
     });
-}
-
-/// Waits for three further decisions.
-fn await_ticks(daemon: &Daemon) {
-    for _ in 0..3 {
-        let last = daemon.state().unwrap()["at"].clone();
-        daemon.eventually("the next decision", |state| state["at"] != last);
-    }
 }
