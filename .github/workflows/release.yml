@@ -20,13 +20,13 @@ jobs:
         run: |
           echo "::warning::The runners lack the public traces. Only '.ci/run full' before the tag checks their goals (RELEASING.md)."
 
-  # The parts of `.ci/run full`, except `traces`. The longest is the gate, with an hour on two cores.
+  # The parts of `.ci/run full`, except `traces`.
   checks:
     needs: version
     strategy:
       fail-fast: false
       matrix:
-        part: [gate, servers, kills, guests, package, fuzz]
+        part: [gate, end-to-end, slow, bounds, servers, kills, guests, kvm, package, fuzz]
     runs-on: ubuntu-latest
     container:
       image: rust:1-bookworm

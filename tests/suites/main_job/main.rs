@@ -1,6 +1,6 @@
 //! The end-to-end tests that `cargo test` runs: each kind of guest grows within its range, comes back, and gives memory to a full node.
 //!
-//! All other end-to-end tests are in the suite `end_to_end`, which `.ci/run` runs.
+//! All other end-to-end tests are in the suite `end_to_end`, which `.ci/run gate end-to-end` runs.
 
 #![allow(
     clippy::unwrap_used,

@@ -23,7 +23,7 @@ use vm_autoscale_twin::summary::Summary;
 use vm_autoscale_twin::{Run, density, run, run_every_second, run_until, shortest};
 
 const DEFAULT_SEEDS: Range<u64> = 1..5;
-/// The seeds for which the bounds hold. `.ci/run` plays them.
+/// The seeds for which the bounds hold. `.ci/run bounds` plays them.
 const BOUNDED_SEEDS: Range<u64> = 1..101;
 
 /// The kinds of nodes for which the product states a limit of overcommit.
