@@ -180,8 +180,10 @@ impl SelfTest<'_> {
 
     /// Changes the started VM. The vCPU comes last, because QEMU without KVM can crash after it has removed one.
     async fn scale(&mut self, vms: &TestVms<'_>, vm: VmId) -> Result<()> {
+        let booted = self.await_guest(vm, BOOTS_WITHIN, |_| true).await;
+        // QEMU can be too busy to answer directly after its start. A report of a failed boot needs the version too.
         self.report.qemu = qmp::query_version(&self.layout.qmp_socket(vm)).await.ok();
-        let booted = self.await_guest(vm, BOOTS_WITHIN, |_| true).await?;
+        let booted = booted?;
         self.end(StepResult::Pass, describe(booted));
         let (mut reduced, mut plugged, mut grown) = (booted, booted, booted);
         plugged.memory = booted.memory + PLUGGED;
@@ -193,13 +195,13 @@ impl SelfTest<'_> {
         let cgroup = Cgroup::new(self.layout, vm);
         self.begin("reclaim memory")?;
         let before = cgroup.memory()?.without_cache();
-        let took = self
+        let (seen, took) = self
             .change(vm, Method::Balloon, [all, less], reduced)
             .await?;
 
         self.begin("balloon speed")?;
         let freed = Mib(before.saturating_sub(cgroup.memory()?.without_cache()) >> 20);
-        let speed = (RECLAIMED.as_f64() / took.as_secs_f64()) as u64;
+        let speed = balloon_speed(booted.memory, seen.memory, took);
         self.report.balloon_mib_per_second = Some(speed);
         let (result, message) = judge_balloon(speed, freed);
         self.end(result, message);
@@ -249,14 +251,14 @@ impl SelfTest<'_> {
         Ok((StepResult::Pass, "the grown VM was saved".to_owned()))
     }
 
-    /// Makes a change, and ends the step when the guest is as `expected`. Returns the time until then.
+    /// Makes a change, and ends the step when the guest is as `expected`. Returns what the guest saw, and the time until then.
     async fn change(
         &mut self,
         vm: VmId,
         method: Method,
         [from, to]: [Amount; 2],
         expected: GuestState,
-    ) -> Result<Duration> {
+    ) -> Result<(GuestState, Duration)> {
         let qm = Qm::new(self.layout, CommandLimits::default());
         let executor = Executor::new(self.layout.clone(), self.node.clone(), qm.clone());
         let (name, reason) = (Default::default(), Reason::Fits);
@@ -272,10 +274,10 @@ impl SelfTest<'_> {
         let outcome = executor.change_unrecorded(&qm, &change).await;
         ensure!(outcome.is_on_course(), "{outcome}");
         let seen = self.await_guest(vm, FOLLOWS_WITHIN, |state| state.is_about(expected));
-        let (seen, took) = (describe(seen.await?), began.elapsed());
-        let message = format!("{seen} after {:.1} s", took.as_secs_f64());
+        let (seen, took) = (seen.await?, began.elapsed());
+        let message = format!("{} after {:.1} s", describe(seen), took.as_secs_f64());
         self.end(StepResult::Pass, message);
-        Ok(took)
+        Ok((seen, took))
     }
 
     /// Reads the guest's console until its state `is_expected`. QEMU drops the output while nobody is connected, so a new
@@ -334,6 +336,11 @@ impl SelfTest<'_> {
 
 fn describe(GuestState { cpus, memory }: GuestState) -> String {
     format!("the guest sees {} and {memory}", counted(cpus, "CPU"))
+}
+
+/// The MiB a second that the guest has lost. The step ends when the guest is near its target, so it has lost less than [`RECLAIMED`].
+fn balloon_speed(before: Mib, after: Mib, took: Duration) -> u64 {
+    (before.saturating_sub(after).as_f64() / took.as_secs_f64()) as u64
 }
 
 /// Compares the `speed` in MiB a second, and the memory that was `freed` on the node, with the failover's assumptions.

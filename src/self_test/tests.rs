@@ -67,6 +67,14 @@ fn the_name_and_the_content_of_an_entry_are_padded() {
 }
 
 #[test]
+fn the_speed_of_a_balloon_counts_only_what_the_guest_has_lost() {
+    // All 512 MiB in that time would pass.
+    let speed = balloon_speed(Mib(902), Mib(453), Duration::from_millis(3200));
+    assert_eq!(speed, 140);
+    assert_eq!(judge_balloon(speed, Mib(463)).0, StepResult::Warn);
+}
+
+#[test]
 fn a_balloon_that_is_slow_or_frees_little_is_a_warning() {
     let assumed = BALLOON_FREES as u64;
     assert_eq!(judge_balloon(assumed, Mib(500)).0, StepResult::Pass);

@@ -6,6 +6,7 @@ use std::os::unix::net::UnixListener;
 use nix::sys::signal::Signal;
 
 use crate::support::command::Command;
+use crate::support::scenario::MonitorState;
 use crate::support::{Daemon, Node, Run, Vm, eventually};
 
 const VM: u32 = 999_999;
@@ -130,6 +131,24 @@ fn a_change_counts_only_if_the_guest_sees_it() {
     test.says("PASS add a vCPU: the guest sees 2 CPUs and 960 MiB");
     test.says("FAIL remove a vCPU: the VM has stopped; the guest sees 2 CPUs");
     assert_clean(&node);
+}
+
+#[test]
+fn the_version_is_reported_of_a_qemu_that_answers_only_after_its_start() {
+    let (node, console) = with_kernel(Node::with([]));
+    node.faults("- {command: qm, args: start, at: end, do: delay, seconds: 2}");
+    let test = booting(&node);
+    let monitor = |state| node.control(&Command::Monitor { vm: VM, state });
+    monitor(MonitorState::Refuses);
+    let mut reader = None;
+    eventually("the self-test reads the console", || {
+        reader = console.accept().ok();
+        reader.is_some()
+    });
+    monitor(MonitorState::Answers);
+    drop(reader);
+    test.says("FAIL boot: the VM has stopped");
+    assert!(!test.log().contains("QEMU unknown"), "{}", test.log());
 }
 
 #[test]
