@@ -39,7 +39,7 @@ fn survivors(agent: &Path) -> u32 {
     let vm = Vm::stock(VM).cores(1).memory(MIB).real(&turn);
     let node = Node::shaped(
         |scenario| scenario.node.update_ms = 25,
-        [vm.without("kvm").stopped()],
+        [vm.set("cpu", "x86-64-v2-AES").without("kvm").stopped()],
     );
     node.speed(1.0);
     let file = FILE.replace("200%", "400%");

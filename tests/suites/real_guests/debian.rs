@@ -111,7 +111,7 @@ fn grows_through_virtio_mem(machine: &str) {
     let vm = Vm::stock(101).memory(2048).set("machine", machine);
     let node = Node::shaped(
         |scenario| scenario.node.memory_mib = 64 * 1024,
-        [vm.real(&turn).without("kvm")],
+        [vm.set("cpu", "x86-64-v2-AES").real(&turn).without("kvm")],
     );
     node.speed(1.0);
     let file = "select: {vms: [101]}\nvms: {101: {prepare: true, memory: {max: 400%}}}\n";

@@ -78,7 +78,7 @@ pub enum Command {
     Incoming {
         /// VMID.
         vm: u32,
-        /// The speed of the transfer.
+        /// The speed of the transfer. A real QEMU waits on the socket `VMID.migrate` instead.
         mib_per_s: f64,
         /// The balloon's target on the other node, if it is not the one in the file.
         #[serde(default)]

@@ -16,6 +16,7 @@ use super::files::HZ;
 use super::layout::{Layout, remove_ended};
 use super::machine::{Config, MIB, Machine};
 use super::scenario::RealSpec;
+use super::vm::Beginning;
 
 /// The time limit for QEMU to open its monitor.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -39,21 +40,28 @@ pub(crate) struct RealVm {
 }
 
 impl RealVm {
-    /// Starts QEMU with `config`. For the node, it has already run for `age` seconds. `up` is the node's uptime.
+    /// Starts QEMU with `config`. `up` is the node's uptime.
+    ///
+    /// The target of a migration waits on the socket `VMID.migrate`, and stays paused until [`RealVm::resume`].
     pub(crate) fn start(
         layout: &Layout,
         id: u32,
         config: &Config,
         spec: &RealSpec,
-        (host_cpus, up, age): (u32, f64, f64),
+        (host_cpus, up, beginning): (u32, f64, Beginning),
     ) -> Result<Self> {
         // The model checks the configuration as Proxmox VE does, and determines the DIMMs for the memory size.
         let machine = Machine::start(config, 0, host_cpus)?;
         let log = fs::File::create(layout.state(&format!("qemu-{id}.log")))?;
+        let mut words = arguments(layout, id, config, &machine, spec);
+        if matches!(beginning, Beginning::Incoming { .. }) {
+            let socket = format!("unix:{}", layout.runtime(id, "migrate").display());
+            words.extend(["-incoming".to_owned(), socket, "-S".to_owned()]);
+        }
         // QEMU must end with this process in all cases.
         let child = Command::new("setpriv")
             .args(["--pdeathsig", "KILL", "qemu-system-x86_64"])
-            .args(arguments(layout, id, config, &machine, spec))
+            .args(words)
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
@@ -62,7 +70,7 @@ impl RealVm {
         let mut vm = Self {
             id,
             child,
-            started: ((up - age) * HZ) as u64,
+            started: ((up - beginning.age_s()) * HZ) as u64,
             used_s: 0.0,
             sampled_at: up,
             cpu_used: 0.0,
@@ -88,6 +96,11 @@ impl RealVm {
             ask(&mut monitor, "balloon", json!({"value": mib * MIB}))?;
         }
         Ok(())
+    }
+
+    /// Lets the guest run at the end of a migration.
+    pub(crate) fn resume(&mut self, layout: &Layout) -> Result<()> {
+        ask(&mut self.connect(layout)?, "cont", json!({}))
     }
 
     fn connect(&mut self, layout: &Layout) -> Result<BufReader<UnixStream>> {
@@ -226,7 +239,7 @@ impl RealVm {
     pub(crate) fn stop(mut self, layout: &Layout) {
         self.child.kill().ok();
         self.child.wait().ok();
-        for file in ["pid", "qga", "qmp", "serial0"] {
+        for file in ["migrate", "pid", "qga", "qmp", "serial0"] {
             fs::remove_file(layout.runtime(self.id, file)).ok();
         }
         remove_ended(&layout.path(&format!("proc/{}", self.child.id()))).ok();
@@ -317,7 +330,7 @@ fn arguments(
         "-machine",
         if is_q35 { "q35" } else { "pc" },
         "-cpu",
-        "qemu64",
+        machine.cpu_type.trim_end_matches("-x86_64-cpu"),
         "-smp",
         &format!("{at_boot},sockets={sockets},cores={cores},maxcpus={most}"),
         "-chardev",
@@ -403,7 +416,10 @@ fn arguments(
         let id = vcpu.id.as_deref().unwrap_or_default();
         add(
             "-device",
-            format!("qemu64-x86_64-cpu,id={id},socket-id={socket},core-id={core},thread-id=0"),
+            format!(
+                "{},id={id},socket-id={socket},core-id={core},thread-id=0",
+                machine.cpu_type
+            ),
         );
     }
     if config.get("agent").is_some_and(|agent| agent == "1") {
@@ -428,4 +444,39 @@ fn arguments(
 )]
 fn pause() {
     std::thread::sleep(Duration::from_millis(50));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::{Path, PathBuf};
+
+    use super::*;
+
+    #[test]
+    fn qemu_starts_with_the_cpu_model_that_qm_plugs() {
+        let layout = Layout::new(Path::new("/node"), "pve1");
+        let spec = RealSpec {
+            kernel: PathBuf::new(),
+            initrd: PathBuf::new(),
+            disk: PathBuf::new(),
+            is_installed: false,
+            kernel_options: String::new(),
+        };
+        for (option, model) in [
+            (("kvm", "1"), "kvm64"),
+            (("kvm", "0"), "qemu64"),
+            (("cpu", "x86-64-v2-AES"), "qemu64"),
+            (("cpu", "host"), "host"),
+        ] {
+            let lines = [("cores", "4"), ("vcpus", "2"), ("hotplug", "cpu"), option];
+            let config = Config::from_iter(lines.map(|(key, value)| (key.into(), value.into())));
+            let machine = Machine::start(&config, 0, 4).unwrap();
+            let line = arguments(&layout, 101, &config, &machine, &spec).join(" ");
+            assert!(line.contains(&format!(" -cpu {model} ")), "{line}");
+            assert!(
+                line.contains(&format!(" {model}-x86_64-cpu,id=cpu2,")),
+                "{line}"
+            );
+        }
+    }
 }

@@ -206,7 +206,7 @@ fn check_memory_hotplug(config: &Config, numa: bool) -> Result<()> {
 }
 
 /// The value of `-cpu`. Without KVM, Proxmox VE uses qemu64, on which its x86-64-v2 models are also based.
-fn cpu_type(config: &Config) -> &'static str {
+pub(super) fn cpu_type(config: &Config) -> &'static str {
     let emulated = config.get("kvm").is_some_and(|kvm| kvm == "0");
     let model = config.get("cpu").map_or("kvm64", String::as_str);
     let model = model.split(',').next().unwrap_or_default();

@@ -211,7 +211,7 @@ impl Node {
             .and_then(|spec| spec.real.as_ref());
         if let Some(spec) = spec {
             let uptime = self.now() - self.booted_at;
-            let at = (self.scenario.node.cpus, uptime, beginning.age_s());
+            let at = (self.scenario.node.cpus, uptime, beginning);
             let vm = RealVm::start(&self.layout, id, &config, spec, at)?;
             self.real.insert(id, vm);
             return Ok(());

@@ -5,7 +5,7 @@ use anyhow::{Context, Result, ensure};
 use super::machine::{Config, MIB};
 use super::reaction::Delays;
 use super::scenario::GuestSpec;
-use super::start::extra_arguments;
+use super::start::{cpu_type, extra_arguments};
 
 const GIB: u64 = 1024 * MIB;
 /// The unit of the device.
@@ -111,6 +111,8 @@ impl VirtioMem {
         let bits = cpu
             .split(',')
             .find_map(|part| part.strip_prefix("phys-bits=")?.parse().ok());
+        // With KVM, the model `host` has the node's address bits, whatever `phys-bits` says.
+        let bits = bits.filter(|_| cpu_type(config) != "host-x86_64-cpu");
         ensure!(
             end + 32 * GIB <= 1 << bits.unwrap_or(40_u32),
             "phys-bits too low"
@@ -210,6 +212,17 @@ mod tests {
         assert!((1..2 * GIB).contains(&device.plugged));
         device.advance(&spec, 0.5, false);
         assert_eq!(device.plugged, 2 * GIB);
+    }
+
+    /// As QEMU 10 does on KVM.
+    #[test]
+    fn the_model_host_ignores_phys_bits() {
+        let args = "-m maxmem=128G -object memory-backend-ram,id=mem,size=1G -device virtio-mem-pci,id=vmas,memdev=mem";
+        for (cpu, starts) in [("host,phys-bits=36", true), ("kvm64,phys-bits=36", false)] {
+            let lines = [("args", args), ("cpu", cpu)];
+            let config = Config::from_iter(lines.map(|(key, value)| (key.into(), value.into())));
+            assert_eq!(VirtioMem::start(&config, GIB).is_ok(), starts, "{cpu}");
+        }
     }
 
     /// The sizes in MiB are those of Debian 13 in QEMU.

@@ -111,6 +111,10 @@ impl Node {
     /// Moves the configuration to this node, and lets the guest run here. The lock stays.
     pub(crate) fn switch_over(&mut self, id: u32) -> Result<()> {
         let ((_, file), here) = (self.elsewhere(id)?, self.config_file(id));
+        if let Some(vm) = self.real.get_mut(&id) {
+            fs::rename(file, here)?;
+            return vm.resume(&self.layout);
+        }
         let vm = self.vms.get_mut(&id);
         let vm = vm.filter(|vm| vm.outstanding_mib() == Some(0));
         let vm = vm.with_context(|| format!("the memory of VM {id} has not arrived"))?;
