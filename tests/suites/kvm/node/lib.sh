@@ -86,7 +86,7 @@ type_in() {
 # converse SOCKET REQUEST LAST SECONDS: sends a line, and prints the answer up to the line that matches the pattern LAST.
 converse() {
   local line answers status=1
-  exec {answers}< <(exec socat -t "$4" - "UNIX-CONNECT:$1,shut-none" <<<"$2")
+  exec {answers}< <(exec socat -d0 -t "$4" - "UNIX-CONNECT:$1,shut-none" <<<"$2")
   while IFS= read -r line; do
     echo "$line"
     if [[ $line =~ $3 ]]; then
