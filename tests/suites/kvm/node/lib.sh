@@ -48,7 +48,10 @@ END
   ln -sfn "$name" "$simulator"
   systemd-run --quiet --unit="simulator-$name" --setenv=PATH="/opt:$PATH" --setenv=VM_AUTOSCALE_KVM=1 \
     /opt/pve-sim node --root "/srv/$name" --scenario "/srv/$name.yaml"
-  eventually "the simulator of $name is up" test -e "$simulator/var/lib/pve-sim/truth.json"
+  until [ -e "$simulator/var/lib/pve-sim/truth.json" ]; do
+    systemctl --quiet is-active "simulator-$name"
+    sleep 0.2
+  done
   mkdir -p /etc/pve/vm-autoscale
   install -m 640 /opt/config.yaml /etc/vm-autoscale/
 }
