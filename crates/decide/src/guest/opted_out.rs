@@ -12,6 +12,9 @@ use vm_autoscale_model::{
 
 use crate::learned::{BalloonState, Learned, size_at_start};
 
+/// The time after a change in which a snapshot can still have the guest's earlier file, because /etc/pve was slow.
+const FILES_FOLLOW: Duration = Duration::from_secs(4);
+
 /// The settings with which `resource` of `vm` returns to its configured size, if it has opted out and is still below that. `own` are
 /// the present settings of a selected guest.
 pub(super) fn settings_for_return(
@@ -52,7 +55,10 @@ pub(super) fn settings_for_return(
         Resource::Cpu => for_cpu(vm, own),
         Resource::Memory => for_memory(vm, own, &state.balloon),
     };
-    if settings.is_none() && is_size_known(vm, snapshot) {
+    let was_just_changed = state
+        .last_change
+        .is_some_and(|at| snapshot.at.since(at) < FILES_FOLLOW);
+    if settings.is_none() && !was_just_changed && is_size_known(vm, snapshot) {
         *was_automatic = Some(false);
     }
     settings

@@ -57,6 +57,20 @@ fn a_guest_that_is_not_selected_has_no_verdict_and_is_forgotten_at_its_size() {
 }
 
 #[test]
+fn a_guest_is_not_forgotten_while_the_file_of_its_last_shrink_is_unread() {
+    let mut harness = reduced();
+    let id = harness.vm(101).id;
+    harness
+        .learned
+        .start_cool_down(id, Resource::Memory, harness.snapshot.at);
+    harness.vm(101).tags.clear();
+    harness.vm(101).set_by_agent.clear();
+    harness.tick();
+    harness.vm(101).set_by_agent = vec![Method::Balloon];
+    assert_eq!(memory_targets(&mut harness), [Amount::Memory(Mib::gib(16))]);
+}
+
+#[test]
 fn a_guest_with_the_agents_balloon_is_not_forgotten_while_a_larger_memory_is_pending() {
     let mut harness = reduced();
     harness.vm(101).tags.clear();
