@@ -136,6 +136,8 @@ fn a_pause_takes_back_unused_growth_and_the_oom_score() {
 #[test]
 fn a_stop_takes_back_unused_growth() {
     let (node, daemon) = node_after_a_job();
+    // A stop leaves a guest alone whose last scale-up is still running.
+    daemon.await_decisions(4);
     daemon.stop();
     eventually("the guests have their sizes", || {
         have_configured_sizes(&node)

@@ -29,7 +29,8 @@ fn a_vm_that_opts_out_between_the_decision_and_the_command_is_not_changed() {
 #[test]
 fn a_shrink_is_dropped_if_the_checks_before_it_take_longer_than_ten_seconds() {
     let node = Node::with([Vm::new(101).cores(4).vcpus(4).cpu(0.1).without("balloon")]);
-    node.write_config(&format!("{QUICK}{GIVES_BACK}"));
+    // A change of the balloon would also keep the CPU "in progress".
+    node.write_config(&format!("{QUICK}{GIVES_BACK}    memory: {{method: off}}\n"));
     node.faults("- {command: qm, args: config 101, do: delay, seconds: 11}\n");
     let daemon = node.daemon_with(["--verbose"]);
     await_change(&daemon);

@@ -69,9 +69,7 @@ fn a_command_that_repairs_shares_takes_back_the_unneeded_memory_from_auto_balloo
 fn the_agent_repairs_its_values_after_a_playbook_and_after_terraform() {
     let node = prepared([plain(101).cpu(3.8), plain(102)]);
     let daemon = started(&node);
-    eventually("VM 101 has grown as far as its memory can", || {
-        node.vm(101).vcpus == 3
-    });
+    eventually("VM 101 has grown", || node.vm(101).vcpus == 4);
     crate::hand::applied(&daemon, 101, "cpu");
 
     run(&node, "pause");
@@ -94,7 +92,7 @@ fn the_agent_repairs_its_values_after_a_playbook_and_after_terraform() {
     run(&node, "resume");
     daemon.says("VM 101: vcpus is above the new cores");
     daemon.says("VM 102: shares: 0 was deleted");
-    assert_eq!(node.vm(101).vcpus, 3, "the running guest keeps its vCPUs");
+    assert_eq!(node.vm(101).vcpus, 4, "the running guest keeps its vCPUs");
     assert!(node.conf(102).contains("shares: 0\n"));
     power_cycle(&node, 101);
     assert_eq!(node.vm(101).vcpus, 2);

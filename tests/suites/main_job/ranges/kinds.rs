@@ -33,7 +33,7 @@ const KINDS: [Kind; 9] = [
     (CONTAINER, 2048, CONTAINER_MAX, |vm| vm),
 ];
 
-/// The maximum of the two cores of guest `id`. It has the factor of the memory, which the vCPUs follow, but is at most 8.
+/// The maximum of the two cores of guest `id`. It has the factor of the memory, but is at most 8.
 fn max_cpu(id: u32) -> u32 {
     let id = if id == CLONE { TEMPLATE } else { id };
     let (_, size, max, _) = KINDS.iter().find(|kind| kind.0 == id).unwrap();
