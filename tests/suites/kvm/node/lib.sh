@@ -156,14 +156,14 @@ eventually() {
       printf '%s\ndid not happen within %s s: %s\n' "$output" $limit "$what"
       return 1
     fi
-    sleep 0.5
+    sleep 1
   done
   echo "after $((SECONDS - began)) s: $what${output:+: $output}"
 }
 
-# Waits for a line of the agent's journal.
+# Waits for a line in the journal of the running agent.
 journal_says() {
-  eventually "the journal says /$1/" journalctl --quiet --unit=vm-autoscale --output=cat --lines=1 --grep="$1"
+  eventually "the journal says /$1/" journalctl --quiet --unit=vm-autoscale --invocation=0 --output=cat --lines=1 --grep="$1"
 }
 
 # Two texts are the same.
