@@ -37,7 +37,7 @@ become_node() {
   local options="mitigations=off init_on_alloc=0 cryptomgr.notests nowatchdog no_timer_check i8042.noaux i8042.nokbd"
   local guest="{kernel: ${kernel[0]}, initrd: /opt/guest-initramfs, disk: /dev/vdb, is_installed: true, kernel_options: $options}"
   cat >"/srv/$name.yaml" <<END
-node: {name: $name, cluster: lab, cpus: 4, memory_mib: 5000, base_memory_mib: 300, update_ms: 1000}
+node: {name: $name, cluster: lab, cpus: 4, memory_mib: 6000, base_memory_mib: 300, update_ms: 1000}
 others: {$other: {}}
 vms:
   117: {running: false, real: $guest}
