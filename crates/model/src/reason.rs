@@ -323,7 +323,7 @@ pub enum Reason {
         /// The CPU that the policy wants.
         wants: Amount,
     },
-    /// The guest's load takes memory so fast that more vCPUs must wait until it is known how much.
+    /// More vCPUs wait until it is known how much memory the guest's new load takes.
     MemoryStillRises,
     /// No other node could run a larger guest after a failover.
     NoFailoverFit {

@@ -25,7 +25,7 @@ impl Evaluation<'_> {
                 let activity = activity(vm, method, want);
                 state
                     .load_memory
-                    .record(value.need, *at, activity, self.now);
+                    .record(value.need, *at, method.allocation, activity, self.now);
             }
             // A monitor that is busy for a moment has not ended the load.
             Reading::Unknown(_) if is_followed && vm.memory.allocated().get().is_none() => {}

@@ -15,10 +15,12 @@ use vm_autoscale_model::{Mib, Moment, Size};
 const SETTLES: Duration = Duration::from_secs(5);
 /// The same for a guest that works on added vCPUs. Its job can still be starting workers for them.
 const SETTLES_AT_WORK: Duration = Duration::from_mins(5);
-/// The need of a build falls whenever a compiler ends, so the peak of one to two of these periods counts.
+/// The peak of one to two of these periods counts. The need of a build falls whenever a compiler ends, and a new vCPU has no compiler yet.
 const PEAK_PERIOD: Duration = Duration::from_mins(1);
 /// The time for which a rise is taken to go on. A compiler reaches its peak within it.
-const RISE_GOES_ON: Duration = Duration::from_secs(30);
+const RISE_GOES_ON: Duration = Duration::from_mins(1);
+/// The longest time for which a new load waits for a reading of its memory. The tick that sees the load usually gets one.
+const AWAITS_READING: Duration = Duration::from_secs(4);
 
 /// How busy the vCPUs of a guest are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,9 +41,12 @@ pub(crate) struct LoadMemory {
     /// The need at the start of the present time without saturation. It replaces `before` once it has settled.
     #[serde(skip)]
     unsettled: Option<(Mib, Moment)>,
-    /// The highest need in the previous period and in the present one, and the start of the latter.
+    /// The last tick without saturation.
     #[serde(skip)]
-    peaks: [Mib; 2],
+    had_enough: Option<Moment>,
+    /// The most memory of the load for each vCPU, in the previous period and in the present one, and the start of the latter.
+    #[serde(skip)]
+    peaks: [Size; 2],
     #[serde(skip)]
     period_began: Moment,
     /// The last need, and the time of its reading.
@@ -49,15 +54,18 @@ pub(crate) struct LoadMemory {
     last: Option<(Mib, Moment)>,
     #[serde(skip)]
     rise: Rise,
+    /// The memory for each vCPU if the present rise goes on.
+    #[serde(skip)]
+    after_rise: Size,
 }
 
 /// The need of a guest, divided by the beginning of its load.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct NeedOfLoad {
     pub(crate) before: Size,
-    /// The memory that came with the load.
+    /// The memory that came with the load, for each vCPU.
     pub(crate) taken: Size,
-    /// The same if the present rise goes on.
+    /// The same if the present rise goes on; infinite while no reading shows the load.
     pub(crate) expected: Size,
 }
 
@@ -66,20 +74,39 @@ impl LoadMemory {
         self.before.is_none()
     }
 
-    /// Adds the `need` that was `read` at this time, and the guest's `activity` at `now`.
-    pub(crate) fn record(&mut self, need: Mib, read: Moment, activity: Activity, now: Moment) {
+    /// Adds the `need` that was `read` at this time, and the `activity` of the guest's `vcpus` at `now`.
+    pub(crate) fn record(
+        &mut self,
+        need: Mib,
+        read: Moment,
+        vcpus: Size,
+        activity: Activity,
+        now: Moment,
+    ) {
         // A calm guest is read only every few seconds. A rise that begins with its load would look slower over all of that time.
         let is_new = self.last.replace((need, read)) != Some((need, read));
         if is_new || activity != Activity::Saturated {
             self.rise.record(need.into(), now);
         }
+        self.follow_activity(need, activity, now);
+
+        let before = self.before.map_or(need, |before| before.min(need));
+        self.before = Some(before);
         if !(self.period_began..self.period_began + PEAK_PERIOD).contains(&now) {
-            self.peaks = [self.peaks[1], need];
+            self.peaks = [self.peaks[1], Size::ZERO];
             self.period_began = now;
         }
-        self.peaks[1] = self.peaks[1].max(need);
-        self.before = Some(self.before.map_or(need, |before| before.min(need)));
+        self.after_rise = Size::ZERO;
+        // The need of a guest at rest varies by less.
+        let taken = need.saturating_sub(before);
+        if taken >= TUNING.small_step {
+            self.peaks[1] = self.peaks[1].max(Size::from(taken) / vcpus.0);
+            self.after_rise = (Size::from(taken) + self.rise.within(RISE_GOES_ON)) / vcpus.0;
+        }
+    }
 
+    /// Counts memory as being there before the next load, once the guest has had it for long enough without saturation.
+    fn follow_activity(&mut self, need: Mib, activity: Activity, now: Moment) {
         let settles = match activity {
             Activity::Boots => Duration::ZERO,
             Activity::Calm => SETTLES,
@@ -89,25 +116,30 @@ impl LoadMemory {
                 return;
             }
         };
+        self.had_enough = Some(now);
         self.unsettled.take_if(|(_, since)| *since > now);
         let (earlier, since) = *self.unsettled.get_or_insert((need, now));
         if now.since(since) >= settles {
             self.before = Some(earlier.min(need));
             self.unsettled = Some((need, now));
-            self.peaks = [need; 2];
+            self.peaks = [Size::ZERO; 2];
         }
     }
 
-    /// `None` if the load has brought no more memory than the need of a guest at rest varies.
-    pub(crate) fn need(&self) -> Option<NeedOfLoad> {
-        let before = Size::from(self.before?);
-        let (need, _) = self.last?;
-        let taken = Size::from(self.peaks[0].max(self.peaks[1])) - before;
-        let soon = Size::from(need) + self.rise.within(RISE_GOES_ON);
-        (taken >= TUNING.small_step.into()).then_some(NeedOfLoad {
-            before,
+    /// `None` if the guest reports no memory.
+    pub(crate) fn need(&self, now: Moment) -> Option<NeedOfLoad> {
+        let (_, read) = self.last?;
+        let taken = self.peaks[0].max(self.peaks[1]);
+        let is_unread =
+            |calm: Moment| read <= calm && calm < now && now.since(calm) <= AWAITS_READING;
+        Some(NeedOfLoad {
+            before: self.before?.into(),
             taken,
-            expected: taken.max(soon - before),
+            expected: if self.had_enough.is_some_and(is_unread) {
+                Size::INFINITE
+            } else {
+                taken.max(self.after_rise)
+            },
         })
     }
 }

@@ -24,7 +24,10 @@ pub(crate) fn apply(
     for grant in of_cpu {
         let id = grant.standing().vm;
         if grant.allocation_delta() > Size::ZERO
-            && let Some(need) = learned.state(id, Resource::Cpu).load_memory.need()
+            && let Some(need) = learned
+                .state(id, Resource::Cpu)
+                .load_memory
+                .need(snapshot.at)
             && let Some(vm) = snapshot.vms.get(&id)
         {
             let memory = of_memory.iter().find(|g| g.standing().vm == id);
@@ -53,8 +56,11 @@ fn cut(grant: &mut Grant, need: NeedOfLoad, counts_on: Mib, limit: MemoryLimit) 
         return;
     };
     let spare = Size::from(counts_on) - need.before;
-    let most_with = |memory: Size| {
-        let vcpus = Size((method.allocation.0 * spare.0 / memory.0).floor());
+    let most_with = |for_each_vcpu: Size| {
+        if for_each_vcpu == Size::ZERO {
+            return Size::INFINITE;
+        }
+        let vcpus = Size((spare.0 / for_each_vcpu.0).floor());
         vcpus.max(min).max(method.allocation + owed)
     };
     let most = most_with(need.expected);
@@ -65,7 +71,7 @@ fn cut(grant: &mut Grant, need: NeedOfLoad, counts_on: Mib, limit: MemoryLimit) 
     if method.grows_to(most) {
         let wanted = std::mem::replace(to, most);
         grant.cut_short(wanted, GrowthLimit::Memory(memory));
-    } else if method.grows_to(most_with(need.taken)) {
+    } else if method.grows_to(most_with(need.taken).min(*to)) {
         grant.cancel(Reason::MemoryStillRises);
     } else {
         let wants = method.amount(*to);

@@ -6,26 +6,31 @@ use vm_autoscale_model::{MemoryLimit, MemoryMethod};
 
 const GIB: u64 = 1024;
 
-/// VM 101 has 2 of 8 vCPUs and 8 GiB, of which it needs 1 GiB. Its memory cannot grow.
-fn fixed_memory() -> Node {
+/// VM 101 has 2 of 8 vCPUs and 8 GiB, of which it needs 1 GiB. It may have 16 GiB, and its balloon reaches this `ceiling` in GiB.
+fn with_ceiling(ceiling: u64) -> Node {
     let mut node = Node::with(&[8]);
     node.harness.profile().cpu.max = Some(Cores::whole(8));
     node.harness.profile().memory.max = Some(Mib::gib(16));
+    let vm = node.harness.vm(101);
+    vm.memory.configured = Mib::gib(ceiling);
+    vm.memory.total = Reading::known(Mib::gib(ceiling), NOW, Source::Qemu);
+    vm.can.balloon = can(8, ceiling * GIB).balloon;
+    vm.configured_options.memory = Mib::gib(ceiling);
+    vm.configured_options.balloon = Some(Mib::gib(8));
+    vm.configured_options.shares = Some(0);
     node
 }
 
-/// The same VM with a ceiling of 16 GiB, on a node that has this `capacity` for it.
+fn fixed_memory() -> Node {
+    with_ceiling(8)
+}
+
+/// The node has this `capacity` for the VM.
 fn growing_memory(capacity: u64) -> Node {
-    let mut node = fixed_memory();
-    let vm = node.harness.vm(101);
-    vm.memory.configured = Mib::gib(16);
-    vm.memory.total = Reading::known(Mib::gib(16), NOW, Source::Qemu);
-    vm.can.balloon = can(8, 16 * GIB).balloon;
-    vm.configured_options.memory = Mib::gib(16);
-    vm.configured_options.balloon = Some(Mib::gib(8));
-    vm.configured_options.shares = Some(0);
-    node.capacity = capacity;
-    node
+    Node {
+        capacity,
+        ..with_ceiling(16)
+    }
 }
 
 fn vcpus(node: &mut Node) -> u32 {
@@ -107,6 +112,33 @@ fn vcpus_wait_for_compilers_that_are_still_taking_their_memory() {
 }
 
 #[test]
+fn a_new_vcpu_counts_with_a_compiler_before_that_has_started() {
+    let late = |tick, vcpus| build(tick, if tick < 6 { 2 } else { vcpus });
+    assert_eq!(saturate(&mut fixed_memory(), late), 3);
+}
+
+#[test]
+fn a_load_whose_memory_does_not_grow_with_its_vcpus_gets_them_step_by_step() {
+    assert_eq!(saturate(&mut fixed_memory(), |_, _| 5 * GIB), 8);
+}
+
+#[test]
+fn a_new_load_waits_a_few_seconds_for_a_reading_of_its_memory() {
+    let mut node = fixed_memory();
+    let harness = &mut node.harness;
+    harness.tick();
+    let old = harness.vm(101).memory.need.clone();
+    let mut reason_after = |seconds| {
+        harness.vm(101).cpu.usage = cpu_usage(2.0);
+        harness.snapshot = later(harness.snapshot.clone(), Duration::from_secs(seconds));
+        harness.vm(101).memory.need = old.clone();
+        harness.reason(101, Resource::Cpu)
+    };
+    assert_eq!(reason_after(2), Reason::MemoryStillRises);
+    assert!(matches!(reason_after(3).cause(), Reason::Saturated { .. }));
+}
+
+#[test]
 fn the_end_of_a_compiler_does_not_end_the_build() {
     let in_turns = |tick, vcpus| {
         if tick % 6 >= 4 {
@@ -131,11 +163,11 @@ fn a_restart_of_the_agent_does_not_make_the_memory_of_a_build_a_cache() {
 fn the_minimum_and_the_configured_size_are_never_refused() {
     let mut node = fixed_memory();
     node.harness.profile().cpu.min = Some(Cores::whole(5));
-    assert_eq!(saturate(&mut node, |_, _| 7 * GIB), 5);
+    assert_eq!(saturate(&mut node, |_, _| 8000), 5);
 
     let mut node = fixed_memory();
     node.harness.vm(101).configured_options.vcpus = Some(6);
-    assert_eq!(saturate(&mut node, |_, _| 7 * GIB), 6);
+    assert_eq!(saturate(&mut node, |_, _| 8000), 6);
 }
 
 #[test]
@@ -150,6 +182,7 @@ fn memory_that_the_agent_leaves_alone_or_cannot_see_limits_no_vcpus() {
         let vm = node.harness.vm(101);
         vm.cpu.usage = cpu_usage(has.into());
         vm.memory.need = Reading::unknown("the guest has no driver");
+        node.harness.snapshot = later(node.harness.snapshot.clone(), Duration::ZERO);
         node.harness.step();
     }
     assert_eq!(vcpus(&mut node), 8);

@@ -268,7 +268,7 @@ impl Reason {
                 "the memory that came with its load would grow with more vCPUs, beyond the {memory} that it can count on"
             ),
             Self::MemoryStillRises => {
-                "its load is still taking memory, which might not fit with more vCPUs".to_owned()
+                "it is not known yet how much memory its load takes, and whether that would fit with more vCPUs".to_owned()
             }
             Self::NoFailoverFit { most, node } => {
                 format!("no other node could run the {guest} at a larger size: {node} has capacity for {most}")

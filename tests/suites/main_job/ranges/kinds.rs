@@ -198,13 +198,19 @@ fn scale_all_kinds(way: Way) {
         });
     }
 
-    // The programs fill each guest as soon as it has grown.
+    // The programs fill each guest as soon as it has grown. They wait for the cores, which would not grow into a full memory.
     let mut growing = guests.to_vec();
     eventually(&format!("{way:?}: each guest reaches its maximums"), || {
         growing.retain(|(id, _, max)| {
             let got = got(&node, *id);
-            load(&node, *id, 12.0, got.usable);
-            got.cores < max_cpu(*id).into() || got.memory < *max
+            let lacks_cores = got.cores < max_cpu(*id).into();
+            load(
+                &node,
+                *id,
+                12.0,
+                if lacks_cores { 100.0 } else { got.usable },
+            );
+            lacks_cores || got.memory < *max
         });
         growing.is_empty()
     });
