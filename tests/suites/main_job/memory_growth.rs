@@ -138,7 +138,7 @@ fn a_stop_takes_back_unused_growth() {
     let (node, daemon) = node_after_a_job();
     // A stop leaves a guest alone whose last scale-up is still running.
     daemon.await_decisions(4);
-    daemon.stop();
+    daemon.signal(nix::sys::signal::Signal::SIGTERM);
     eventually("the guests have their sizes", || {
         have_configured_sizes(&node)
     });

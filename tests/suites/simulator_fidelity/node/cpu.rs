@@ -27,6 +27,53 @@ fn a_plugged_vcpu_is_there_at_once_and_runs_when_the_guest_takes_it() {
 }
 
 #[test]
+fn kvm_counts_its_polling_in_the_threads_time_in_debugfs_and_in_qemus_answer() {
+    let node = Node::with([Vm::new(101).cpu(0.03).load(|load| load.halt_polling = 0.77)]);
+    let recording = crate::support::repository().join("tests/data/recordings/halt-polling.txt");
+    let recording = std::fs::read_to_string(recording).unwrap();
+    let exchange: Vec<serde_json::Value> = recording
+        .lines()
+        .filter_map(|line| serde_json::from_str(line).ok())
+        .collect();
+    let mut monitor = node.monitor(101);
+    let pid = node.vm(101).pid;
+    let thread = monitor.get("query-cpus-fast", json!({}))[0]["thread-id"].clone();
+    let seconds = |file: &str| {
+        node.read(file)
+            .split_whitespace()
+            .next()
+            .unwrap()
+            .parse::<f64>()
+            .unwrap()
+            / 1e9
+    };
+    let ran = || seconds(&format!("proc/{pid}/task/{thread}/schedstat"));
+    let polled = || {
+        seconds(&format!(
+            "sys/kernel/debug/kvm/{pid}-12/halt_poll_success_ns"
+        ))
+    };
+
+    let before = (ran(), polled());
+    eventually("the thread has run", || ran() > before.0 + 3.0);
+    // It was 75 of 82 %.
+    let fraction = (polled() - before.1) / (ran() - before.0);
+    assert!((0.85..1.05).contains(&fraction), "{fraction}");
+    assert!(node.vm(101).cpu_used < 0.1);
+
+    let mut answer = monitor.get("query-stats", exchange[0]["arguments"].clone());
+    assert!(
+        answer[0]["stats"][1]["value"].as_f64().unwrap() > 2e9,
+        "{answer}"
+    );
+    for counter in 0..2 {
+        answer[0]["stats"][counter]["value"] =
+            exchange[1]["return"][0]["stats"][counter]["value"].clone();
+    }
+    assert_eq!(answer, exchange[1]["return"]);
+}
+
+#[test]
 fn a_guest_that_ignores_a_plugged_vcpu_never_runs_its_thread() {
     let vm = Vm::new(101)
         .cpu(4.0)

@@ -32,6 +32,10 @@ const LEFT_OUT: &[(&str, &str)] = &[
         "ha-failovers",
         "HA placements: the tests of the failover compare them",
     ),
+    (
+        "halt-polling",
+        "counters: a test of the node's CPU compares them",
+    ),
     ("15-guest-dmesg-oom", "what a real guest's kernel wrote"),
     ("30-rrd", "/etc/pve: the node process, not the commands"),
     ("33d-tasks", "task lists: nothing here reads or writes them"),
