@@ -153,6 +153,10 @@ impl RealVm {
 
     /// Updates the files with the kernel's data about the process. An error means that the process has ended.
     pub(crate) fn refresh(&mut self, layout: &Layout, up: f64) -> Result<()> {
+        // The files of a killed process stay readable until its parent has waited for it.
+        if let Some(status) = self.child.try_wait()? {
+            bail!("QEMU ended ({status})");
+        }
         let pid = self.child.id();
         let (real, shown) = (format!("/proc/{pid}"), layout.path(&format!("proc/{pid}")));
         let stat = fs::read_to_string(format!("{real}/stat"))?;
