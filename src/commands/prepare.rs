@@ -93,7 +93,7 @@ pub(super) fn start_automatic(
         let is_news = prepared.virtio_mem == Some(VirtioMemChange::Added)
             && daemon.queue().ranges.logged.is_new(&price);
         let price = is_news.then_some(price);
-        let is_new = |note: &&String| daemon.queue().ranges.is_new_note(vm, note);
+        let is_new = |note: &&String| prepared.done && daemon.queue().ranges.is_new_note(vm, note);
         let notes = prepared.notes.iter().filter(is_new).cloned();
         let notes: Vec<String> = notes.chain(unknown).chain(price).collect();
         if !notes.is_empty() {
