@@ -225,6 +225,11 @@ fn has(node: &Node, id: u32, (cores, mib): Size) -> bool {
 
 /// Lets the programs of the `guests` take what they get, until each has `size`.
 fn grow(node: &Node, what: &str, guests: &[u32], size: Size) {
+    // The cores come first, because they would not grow into a full memory.
+    eventually(&format!("{what}: the guests have {} cores", size.0), || {
+        guests.iter().for_each(|id| load(node, *id, 12.0, 300.0));
+        guests.iter().all(|id| has(node, *id, (size.0, 0)))
+    });
     let (mut growing, began) = (guests.to_vec(), Instant::now());
     eventually(&format!("{what}: the guests reach {size:?}"), || {
         // A jump could meet a shrink that is still in progress.
