@@ -123,11 +123,11 @@ fn two_limits_and_a_power_cycle_let_the_fleet_grow_and_all_of_it_is_undone() {
     });
     eventually("VM 117 and CT 204 are no longer starved", || {
         let vm = node.vm(117);
-        vm.vcpus_online == 3 && vm.available_mib > 300.0 && node.ct(204).memory_mib > 2200.0
+        vm.vcpus_online >= 3 && vm.available_mib > 300.0 && node.ct(204).memory_mib > 2200.0
     });
 
     // The node is too small for all guests to grow at once. VM 107 is Windows. VM 109 is an unknown system, and VM 110
-    // has passthrough, so their memory cannot grow, and their vCPUs follow that.
+    // has passthrough, so their memory cannot grow.
     before.keys().for_each(|id| load(&node, *id, 0.05, 100.0));
     let guests: Vec<_> = before
         .range(200..)
@@ -135,7 +135,14 @@ fn two_limits_and_a_power_cycle_let_the_fleet_grow_and_all_of_it_is_undone() {
         .filter(|(id, _)| ![107, 109, 110].contains(*id))
         .collect();
     for group in guests.chunks(2) {
+        // The cores come first, because they would not grow into a full memory.
+        for &(&id, &(cpus, _)) in group {
+            load(&node, id, f64::from(cpus) + 0.5, 100.0);
+        }
         for &(&id, &(cpus, mib)) in group {
+            eventually(&format!("guest {id} gets more CPUs"), || {
+                sizes(&node)[&id].0 > cpus
+            });
             let full = if id < 200 {
                 mib as f64 * 0.97 - 250.0
             } else {
