@@ -1,0 +1,1 @@
+host: {reserve_memory: 3GiB}
