@@ -293,7 +293,7 @@ fn guest(id: VmId, node: &NodeName, config: &VmConfig, offer: Option<&GuestOffer
     let least = least.filter(|_| !next.is_pinned() && next.has_balloon());
     // QemuConfig.pm and LXC/Config.pm: get_derived_property.
     let (cores, least_cpus) = match config.kind() {
-        GuestKind::Qemu => (config.plugged_vcpus().into(), next.max_vcpus()),
+        GuestKind::Qemu => (config.plugged_vcpus().into(), next.all_cores()),
         GuestKind::Lxc => (
             config.cpulimit.map_or(config.cores.into(), Cores::as_f64),
             0,

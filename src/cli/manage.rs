@@ -11,7 +11,6 @@ use serde_json::json;
 use super::each_guest::for_each_guest;
 use super::limits::{from_ends, limits, reversed, size};
 use super::output::OutputFormat;
-use super::prepare::may_set_ceilings;
 use super::selection::{SelectedGuest, Selection};
 use super::{
     CommandResult, Exit, Failure, agent, block_on, etc_pve, print_stderr, print_wrapped,
@@ -109,7 +108,7 @@ pub(super) fn run(args: &Args, layout: &Layout, format: OutputFormat) -> Command
         guests: Vec::new(),
         failures,
     };
-    let is_alone = may_ask(args) || args.prepare && may_set_ceilings(layout);
+    let is_alone = may_ask(args);
     // Each `qm set` takes about a second, so the lines show the progress.
     let print = |guest: &SelectedGuest, result: &Result<_, Failure>| {
         if let (Ok(managed), OutputFormat::Text) = (result, format) {

@@ -9,42 +9,31 @@ use serde_json::json;
 use super::each_guest::for_each_guest;
 use super::output::OutputFormat;
 use super::selection::{SelectedGuest, Selection};
-use super::{
-    CommandResult, Exit, Failure, agent, block_on, print_stderr, read_active_settings, show,
-};
+use super::{CommandResult, Exit, Failure, agent, block_on, print_stderr, show};
 use crate::commands::{NodeLock, PrepareOrder, offline};
 use vm_autoscale_api::Prepared;
 use vm_autoscale_api::text::prepared::{Flags, has_fault};
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::MemoryMethod;
 use vm_autoscale_record::logging;
 
 /// Show or set the options that let VMs grow while they run
 ///
-/// A VM can grow only up to the cores and memory that it was started with. If its maximum is above its configured size, a
-/// Linux VM gets CPU hotplug and more cores, while vcpus keeps it at its configured size. For memory, it gets a virtio-mem
-/// device in args, if it is known to take one. With memory.method: balloon, it gets a ceiling instead: up to eight times its
-/// memory, and a balloon at its configured size. Memory hotplug is added only with memory.method: dimm.
+/// A running VM cannot get more than QEMU was started with. If its maximum is above its configured size, a Linux VM gets spare
+/// vCPU slots and a virtio-mem device in args, if it is known to take them. Its cores, sockets and memory stay as they are. Memory
+/// hotplug is added only with memory.method: dimm. For any other VM, the command names the setting that lets it grow.
 ///
 /// The guest agent brings new vCPUs and memory online; without it, most Linux guests need a udev rule for vCPUs, and Debian 12
-/// the kernel option memhp_default_state=online for virtio-mem. With cpu.method: cpulimit, the VM gets
-/// more cores and a CPU limit at its present size instead. That needs nothing in the guest and also serves Windows, but the
+/// the kernel option memhp_default_state=online for virtio-mem. With cpu.method: cpulimit, the VM starts
+/// with all vCPUs of its maximum and a CPU limit at its present size instead. That needs nothing in the guest and also serves Windows, but the
 /// guest is throttled, and licences can count all cores.
 ///
-/// With several guests or --all, each VM gets only what its limits need. With a single VMID, the VM also gets CPU hotplug and
-/// a balloon device if no limit needs them. Containers need no preparation. For an excluded guest, only --undo works.
+/// With several guests or --all, each VM gets only what its limits need. With a single VMID, the VM also gets vCPU slots and a
+/// balloon device if no limit needs them. Containers need no preparation. For an excluded guest, only --undo works.
 ///
 /// The changes are pending until the next power cycle (`qm reboot`), shutdown or crash. The agent never reboots a guest.
 ///
-/// Side effects for CPU: with hotplug but without virtio-mem, each virtio disk has one queue instead of one per vCPU (with
-/// virtio-scsi-single, set the disk option queues). The VM cannot migrate to a new node with fewer CPUs than its new cores.
-///
-/// Side effects for memory with virtio-mem, the default for Linux: the device is in args, so only root can change it, Terraform needs
-/// the lines of --terraform, and a move to another cluster needs --undo first. Take a snapshot with RAM or hibernate the grown VM only while the agent runs.
-///
-/// Side effects of a memory ceiling (memory.method: balloon): at boot, the guest sees all of the higher memory until its balloon has filled, and a tmpfs or a
-/// program can size itself by that. The guest's kernel uses 2 % of the added memory. Hibernation and snapshots with RAM allocate
-/// twice the higher memory on their storage, and the static HA scheduler counts all of it.
+/// Side effects: only root can change args, Terraform needs the lines of --terraform, and a move to another cluster needs --undo
+/// first. Take a snapshot with RAM of a VM with grown memory, or hibernate it, only while the agent runs.
 ///
 /// The exit code is 3 while an option is missing or pending. With --yes, this applies only to a single VMID.
 #[derive(Debug, clap::Args)]
@@ -149,21 +138,9 @@ fn prepare_all(
         let previews = block_on(offline::show_preparations(layout, requests))??;
         return Ok(previews.into_iter().map(|preview| Ok(preview?)).collect());
     }
-    let is_alone = args.offline || args.deflate_on_oom || !args.undo && may_set_ceilings(layout);
+    let is_alone = args.offline || args.deflate_on_oom;
     let prepare_one = |guest: &SelectedGuest| prepare(args, layout, guest);
     Ok(for_each_guest(guests, is_alone, prepare_one, |_, _| {}))
-}
-
-/// Whether a preparation can set a memory ceiling. That counts the ceilings of the other VMs, so it must wait for the one before it.
-pub(super) fn may_set_ceilings(layout: &Layout) -> bool {
-    read_active_settings(layout).map_or(true, |settings| {
-        let sections = settings
-            .vms
-            .values()
-            .flat_map(|it| it.by_profile.values().flatten());
-        let mut all = settings.profiles.values().chain(sections.map(Box::as_ref));
-        all.any(|own| own.memory.method == MemoryMethod::Balloon)
-    })
 }
 
 fn prepare(args: &Args, layout: &Layout, guest: &SelectedGuest) -> Result<Prepared, Failure> {

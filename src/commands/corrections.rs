@@ -61,7 +61,7 @@ fn may_correct(daemon: &dyn Daemon, vm: VmId) -> bool {
 /// Starts the correction of `vm`. The check of its next start reports a fault that remains.
 pub(super) fn start(daemon: &mut dyn Daemon, vm: VmId) {
     if may_correct(daemon, vm) && daemon.queue().may_write() {
-        let command = Prepare::automatic(vm, Due::Correction, false);
+        let command = Prepare::automatic(vm, Due::Repair, false);
         prepare::start_automatic(daemon, vm, command, move |_, failure| {
             if let Some(why) = failure {
                 tracing::debug!(VMID = vm.get(), "VM {vm} is not corrected: {why}");

@@ -228,10 +228,7 @@ fn follow_up(daemon: &mut dyn Daemon, vm: VmId, state: GuestState, found: Option
 
 /// Writes the `repairs` that were made to the journal.
 pub(super) fn log(vm: VmId, repairs: &[Repair]) {
-    for repair in repairs.iter().filter(|it| it.is_news()) {
-        tracing::info!(
-            VMID = vm.get(),
-            "VM {vm}: {repair}; the configuration is repaired"
-        );
+    for line in repairs.iter().filter_map(|repair| repair.report(vm)) {
+        tracing::info!(VMID = vm.get(), "VM {vm}: {line}");
     }
 }

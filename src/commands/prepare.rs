@@ -3,9 +3,9 @@
 use super::run::{problem, run_after_tick, run_command};
 use super::{Context, Daemon, offline, queue, records};
 use vm_autoscale_api::{ApiProblem, CommandResult, Prepared, ProblemCode, Request};
-use vm_autoscale_model::present::VIRTIO_MEM_COSTS;
 use vm_autoscale_model::present::detail::NOTHING_TO_SET;
-use vm_autoscale_model::{Actor, Command, Correction, DeflateOnOom, Mib, VirtioMemChange, VmId};
+use vm_autoscale_model::present::{VCPU_SLOTS_COST, VIRTIO_MEM_COSTS};
+use vm_autoscale_model::{Actor, Command, DeflateOnOom, Mib, VirtioMemChange, VmId};
 use vm_autoscale_plans::{Prepare, PrepareOrder, Refusal, UndoPrepare};
 
 pub(super) fn start(daemon: &mut dyn Daemon, request: Request, order: PrepareOrder, is_undo: bool) {
@@ -93,6 +93,10 @@ pub(super) fn start_automatic(
         let is_news = prepared.virtio_mem == Some(VirtioMemChange::Added)
             && daemon.queue().ranges.logged.is_new(&price);
         let price = is_news.then_some(price);
+        let of_slots = format!("With vCPU slots in args, {VCPU_SLOTS_COST}.");
+        let is_news =
+            prepared.vcpu_slots.is_some() && daemon.queue().ranges.logged.is_new(&of_slots);
+        let price = price.or(is_news.then_some(of_slots));
         let is_new = |note: &&String| prepared.done && daemon.queue().ranges.is_new_note(vm, note);
         let notes = prepared.notes.iter().filter(is_new).cloned();
         let notes: Vec<String> = notes.chain(unknown).chain(price).collect();
@@ -123,12 +127,8 @@ async fn run(
     offline: Option<Mib>,
 ) -> Result<(), Refusal> {
     run_after_tick(context, vm, command, offline).await?;
-    let corrections = &command.corrections;
-    let needs_attention = corrections.iter().any(Correction::is_undo);
-    match Correction::sentence(corrections, vm) {
-        Some(line) if needs_attention => tracing::warn!(VMID = vm.get(), "VM {vm}: {line}"),
-        Some(line) => tracing::info!(VMID = vm.get(), "VM {vm}: {line}"),
-        None => {}
+    if let Some(undone) = command.dimms_undone {
+        tracing::warn!(VMID = vm.get(), "VM {vm}: {}", undone.sentence(vm));
     }
     Ok(())
 }
@@ -163,13 +163,19 @@ pub(super) fn detail(prepared: &Prepared) -> String {
         .undone
         .as_ref()
         .map(|it| format!("took back {}", it.restored.join(", ")));
-    let set = (prepared.set.iter()).map(|setting| format!("{}: {}", setting.option, setting.value));
+    let set = (prepared.set.iter()).map(|setting| {
+        let (option, value) = setting.target();
+        format!("{option}: {}", value.unwrap_or("default"))
+    });
     let set = (!prepared.set.is_empty()).then(|| format!("set {}", Vec::from_iter(set).join(", ")));
     let device = prepared.virtio_mem.map(|change| match change {
         VirtioMemChange::Added => "added a virtio-mem device to args".to_owned(),
         VirtioMemChange::Removed => "took the virtio-mem device out of args".to_owned(),
     });
-    let parts = [set, device, deflation, undone];
+    let slots = prepared
+        .vcpu_slots
+        .map(|count| format!("added {count} vCPU slots to args"));
+    let parts = [set, slots, device, deflation, undone];
     if prepared.done {
         parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
     } else {

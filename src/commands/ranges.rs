@@ -41,8 +41,8 @@ pub(crate) struct Ranges {
     /// The settings of the last tick.
     settings: Option<Arc<Settings>>,
     is_running: bool,
-    /// The VMs whose preparation runs, each with whether it sets a memory ceiling.
-    preparing: BTreeMap<VmId, bool>,
+    /// The VMs whose preparation runs.
+    preparing: BTreeSet<VmId>,
     /// The newly managed guests without a range. They share one line in the journal, after those of the other guests.
     without_range: BTreeSet<VmId>,
     /// The guests whose section has no effect, as far as the journal has them.
@@ -67,7 +67,6 @@ struct GuestRanges {
     /// The time since which a range is unknown, as that of the memory is during a boot, or depends on a boot that is not measured.
     unknown_since: Option<Instant>,
     due: Option<Due>,
-    sets_ceiling: bool,
     /// Whether a repair is due, and whether it must doubt that the guest brings DIMMs online.
     repair: Option<bool>,
     failed: Option<Instant>,
@@ -178,14 +177,9 @@ pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
         if !is_free(daemon, vm.id) || matches!(vm.power, Power::Unknown(_)) {
             continue;
         }
-        // A ceiling counts those of the other VMs, so it waits for the one before it.
-        let awaits_ceiling = guest.sets_ceiling && ranges.preparing.values().any(|it| *it);
         let may_start = |due: &Due| {
             let (pause, has_turn) = match due {
-                Due::Preparation => (
-                    AGAIN_AFTER,
-                    ranges.preparing.len() < GUESTS_AT_ONCE && !awaits_ceiling,
-                ),
+                Due::Preparation => (AGAIN_AFTER, ranges.preparing.len() < GUESTS_AT_ONCE),
                 Due::Repair | Due::Correction => {
                     (CORRECT_AGAIN_AFTER, to_start.len() < CORRECTIONS_AT_A_TIME)
                 }
@@ -200,7 +194,7 @@ pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
             .chain(guest.repair.map(|_| Due::Repair));
         if let Some(due) = due.find(may_start) {
             if due == Due::Preparation {
-                ranges.preparing.insert(vm.id, guest.sets_ceiling);
+                ranges.preparing.insert(vm.id);
             }
             to_start.push((vm.id, due, guest.repair == Some(true)));
             continue;
@@ -335,10 +329,7 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
     let Some(facts) = &guest.facts else {
         return;
     };
-    let is_new_correction =
-        guest.due.is_none() && guest.failed.is_none() && assessment.due() == Some(Due::Correction);
     guest.due = assessment.due();
-    guest.sets_ceiling = assessment.sets_ceiling();
     let mut ranges = assessment.reach.ranges;
     if facts.leaves_vcpus_offline {
         ranges
@@ -396,8 +387,6 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
     if is_new_and_plain {
         daemon.queue().ranges.without_range.insert(vm);
     }
-    // An edit can be squeezing the guest.
-    daemon.queue().needs_decision |= is_new_correction;
 }
 
 fn log_without_range(vms: BTreeSet<VmId>) {

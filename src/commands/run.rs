@@ -190,7 +190,7 @@ pub(super) fn problem(vm: VmId, refusal: Refusal) -> ApiProblem {
         Refusal::OnlyRoot => (
             ProblemCode::Forbidden,
             format!(
-                "only root@pam can change args of VM {vm}, which deflate-on-oom is part of; ask root to run the command"
+                "only root@pam can change args of VM {vm}, which its preparation is part of; ask root to run the command"
             ),
         ),
     };

@@ -33,9 +33,9 @@ impl Scaling {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, schemars::JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Gain {
-    /// CPU hotplug, or more vCPUs to plug.
+    /// Slots for vCPUs.
     Vcpus,
-    /// Memory hotplug, virtio-mem, or a higher memory ceiling.
+    /// Memory hotplug or virtio-mem.
     Memory,
     /// A balloon device.
     Balloon,
@@ -49,7 +49,7 @@ impl Gain {
         let adds = |feature| after.hotplug.contains(&feature) && !before.hotplug.contains(&feature);
         let most = |config: &VmConfig| config.memory + config.configured_options().virtio_mem;
         let gains = [
-            (adds(Hotplug::Cpu) || after.max_vcpus() > before.max_vcpus()).then_some(Self::Vcpus),
+            (after.vcpu_slots != before.vcpu_slots).then_some(Self::Vcpus),
             (adds(Hotplug::Memory) || most(&after) > most(before)).then_some(Self::Memory),
             (after.has_balloon() && !before.has_balloon()).then_some(Self::Balloon),
         ];

@@ -259,12 +259,14 @@ impl Executor {
         let decided_with = self.config(change.vm).await.map_err(Outcome::Skipped)?;
         let unedited = decision.check_size(change, &decided_with.configured_options());
         unedited.map_err(Outcome::Skipped)?;
-        let checked = self.setter(change.method.guest()).check_lines(change.vm);
-        checked.await.map_err(|error| match error {
-            SetError::NotStarted(why) => Outcome::Skipped(why),
-            // Without a back-off, each decision would start the failing command again.
-            SetError::Command(error) => Outcome::Refused(OutcomeCause::from_error(error)),
-        })?;
+        if !methods::is_plugged_by_agent(change, &decided_with) {
+            let checked = self.setter(change.method.guest()).check_lines(change.vm);
+            checked.await.map_err(|error| match error {
+                SetError::NotStarted(why) => Outcome::Skipped(why),
+                // Without a back-off, each decision would start the failing command again.
+                SetError::Command(error) => Outcome::Refused(OutcomeCause::from_error(error)),
+            })?;
+        }
         let before = actuator.read_before_change(change).await;
 
         // The tags select the VM and its profile. They are checked before `prepare`, which would store a new baseline

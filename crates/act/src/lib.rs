@@ -19,6 +19,7 @@ mod restore;
 mod save_guard;
 mod setter;
 mod slots;
+mod vcpus;
 
 pub use executor::{Executor, ExecutorUpdate, UpdatedFile};
 pub use methods::unplug_time;

@@ -9,7 +9,7 @@ use vm_autoscale_model::{
     SizeOption, Source, VmId,
 };
 use vm_autoscale_pve::cgroup::Cgroup;
-use vm_autoscale_pve::{Hotplug, SMALLEST_DIMM, VmConfig, qmp, start_rules};
+use vm_autoscale_pve::{SMALLEST_DIMM, VmConfig, qmp, start_rules};
 
 use super::guest::{GuestReaction, read_process};
 use super::judge::{CommandResult, judge};
@@ -37,6 +37,11 @@ pub fn unplug_time(change: &Change) -> Duration {
         }
         _ => 0,
     })
+}
+
+/// Whether the agent makes `change` without `qm`, and keeps the pending `vcpus`.
+pub(super) fn is_plugged_by_agent(change: &Change, config: &VmConfig) -> bool {
+    change.method == Method::Vcpus && config.is_plugged_by_agent()
 }
 
 /// The options of `qm set` for `change`, based on the present configuration.
@@ -85,8 +90,8 @@ pub(super) fn check_next_start(change: &Change, config: &VmConfig) -> Result<(),
 /// configured.
 fn is_all(to: Cores, config: &VmConfig) -> bool {
     let vcpus = |config: &VmConfig| {
-        if config.hotplug.contains(&Hotplug::Cpu) {
-            config.max_vcpus()
+        if config.has_vcpu_hotplug() {
+            config.most_vcpus()
         } else {
             config.plugged_vcpus()
         }
@@ -150,7 +155,8 @@ pub(super) fn size_option(method: Method) -> SizeOption {
 /// Whether `change` has left its target waiting for a power cycle. Another pending value is an admin's.
 pub(super) fn is_left_pending(change: &Change, before: &VmConfig, after: &VmConfig) -> bool {
     let option = size_option(change.method).name();
-    after.is_pending(option) && !before.is_pending(option) && is_configured(change, after.next())
+    let is_new = after.is_pending(option) && !before.is_pending(option);
+    is_new && is_configured(change, after.next()) && !is_plugged_by_agent(change, before)
 }
 
 /// Reads the present position of the method.

@@ -1,4 +1,4 @@
-//! VMs: changes sizes with `qm set` and reads them back from QEMU, the control group and the guest.
+//! VMs: changes sizes with `qm set` or through the monitor, and reads them back from QEMU, the control group and the guest.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -18,6 +18,7 @@ use super::guest::{self, GuestReaction, MemoryReading};
 use super::judge::CommandResult;
 use super::methods;
 use super::setter::{SetError, Setter};
+use super::vcpus::Vcpus;
 
 /// The time for which a balloon can still move after a change. The guest's statistics lag by another 2 s.
 const BALLOON_MOVES: Duration = Duration::from_secs(60);
@@ -81,6 +82,10 @@ impl Qemu {
         }
     }
 
+    pub(super) async fn lock_vcpus(&self, vm: VmId) -> Result<Vcpus<'_>, OutcomeCause> {
+        Vcpus::lock(&self.layout, &self.setter, vm).await
+    }
+
     /// Runs `qm` for `change`.
     async fn set_options(&self, change: &Change, config: &VmConfig) -> Result<(), SetError> {
         let mut options = methods::options(change, config);
@@ -124,6 +129,9 @@ impl Actuator for Qemu {
     /// corrects only the configuration (recorded in 22-vcpus-1-after-divergence.txt). For DIMMs the same call
     /// would remove another DIMM.
     async fn reconcile(&self, change: &Change, config: &VmConfig) -> Result<(), Outcome> {
+        if methods::is_plugged_by_agent(change, config) {
+            return Ok(());
+        }
         methods::check_next_start(change, config).map_err(Outcome::Refused)?;
         let read = || self.read(change.vm, change.method);
         match change.method {
@@ -197,7 +205,15 @@ impl Actuator for Qemu {
         if let Err(why) = guest::check_process(&self.layout, change.vm).await {
             return CommandResult::Declined(why);
         }
-        CommandResult::from_set(self.set_options(change, config).await)
+        match change.to {
+            Amount::Cpu(to) if methods::is_plugged_by_agent(change, config) => {
+                match self.lock_vcpus(change.vm).await {
+                    Ok(vcpus) => vcpus.set(to.ceil()).await,
+                    Err(why) => CommandResult::NothingSet(why),
+                }
+            }
+            _ => CommandResult::from_set(self.set_options(change, config).await),
+        }
     }
 
     /// `qm` writes a value as pending before it changes QEMU. So a declined command that wrote nothing did not move the

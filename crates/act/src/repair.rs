@@ -2,8 +2,8 @@
 //!
 //! `qm` plugs or unplugs one vCPU or DIMM, and then writes the new size to the configuration (QemuServer.pm:
 //! qemu_cpu_hotplug; Memory.pm: qemu_memory_hotplug). A lost quorum or a kill can prevent that write. Further plugs and live
-//! migrations then fail, and no command of Proxmox VE corrects the size. So this is the one place where the agent itself
-//! writes a size to the configuration of a VM. The balloon and the CPU limit have the same flaw, which another `qm set` repairs.
+//! migrations then fail, and no command of Proxmox VE corrects the size. So the agent itself
+//! writes that size. The balloon and the CPU limit have the same flaw, which another `qm set` repairs.
 
 use std::time::Duration;
 
@@ -115,6 +115,7 @@ impl Executor {
         // A guest can give a vCPU up after `qm` has stopped waiting. `qm` can correct only a difference of one.
         if is_agents(SizeOption::Vcpus)
             && config.hotplug.contains(&Hotplug::Cpu)
+            && !config.is_plugged_by_agent()
             && let Some(Amount::Cpu(has)) = self.qemu.read(vm, Method::Vcpus).await.get()
             && has.floor() + 1 == config.plugged_vcpus()
         {

@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use vm_autoscale_cluster::{self as cluster, IntentResult, Mounted, Occasion, Rewrite, VmFacts};
+use vm_autoscale_cluster::{
+    self as cluster, IntentResult, Mounted, Occasion, OwnedConfig, Rewrite, VmFacts,
+};
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
@@ -294,6 +296,31 @@ impl Setter {
                 rewrite.write(files).map_err(OutcomeCause::from_error)?;
                 setter.note_rewritten(vm, rewrite);
             }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Writes the `count` of vCPUs to the file of `vm`; see [`OwnedConfig::write_vcpus`]. `lock` is the VM's lock.
+    pub(super) async fn write_vcpus(
+        &self,
+        vm: VmId,
+        count: u32,
+        lock: Arc<File>,
+    ) -> Result<(), OutcomeCause> {
+        let setter = self.clone();
+        blocking(move || {
+            let Self { files, node, .. } = &setter;
+            // The lock also covers a write that outlasts the time limit.
+            let _locks = (lock, files.lock_shared_data());
+            let in_notes = setter.records_in_notes.load(Ordering::Relaxed);
+            let guest = OwnedConfig::read(files, node, vm).map_err(OutcomeCause::from_error)?;
+            let edits = guest
+                .write_vcpus(files, count, in_notes, clock::now())
+                .map_err(OutcomeCause::from_error)?;
+            setter
+                .edits_found()
+                .extend(edits.into_iter().filter_map(|edit| edit.by_hand(vm, true)));
             Ok(())
         })
         .await

@@ -5,7 +5,7 @@ use vm_autoscale_model::{
     MemoryMethod, Method, Mib, Moment, Resource, Shrink, VmSettings,
 };
 use vm_autoscale_pve::{
-    Hotplug, Methods, Running, StartNodes, TargetSize, VmConfig, advise, capabilities,
+    Hotplug, Methods, Running, StartNodes, TargetSize, VmConfig, advice_for, capabilities,
     container_capabilities,
 };
 
@@ -113,7 +113,7 @@ impl RealGuest<'_> {
             return self.setup();
         }
         let next = self.config.next();
-        let advised = advise(
+        let advised = advice_for(
             next,
             self.places,
             self.wish(),

@@ -1,16 +1,14 @@
 //! What the changes of this program have left open in a guest, whether it is managed or not, and whether it runs or not.
 
-use vm_autoscale_model::{ConfiguredOptions, NodeName, Resource, VmId};
-use vm_autoscale_preparation::{
-    Circumstances, Conflict, NextStart, Preparation, Repair, place_of_line,
-};
-use vm_autoscale_pve::{StartNode, VmConfig};
+use vm_autoscale_model::{ConfiguredOptions, NodeName, VmId};
+use vm_autoscale_preparation::{Circumstances, NextStart, OldCores, place_of_line};
+use vm_autoscale_pve::{OwnArgs, StartNode, VmConfig};
 
 use super::authorization::{Denied, read_config_text};
 use super::files::SharedFiles;
 use super::notes::restore_command_from_notes;
 use super::owned_config::OwnedConfig;
-use super::preparation_records::{PREPARED, read_record, record_path};
+use super::preparation_records::record_path;
 
 /// The open ends of one guest.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -21,8 +19,7 @@ pub struct Aftermath {
     pub is_prepared: bool,
     /// Whether a value of `prepare`, `rightsize` or an undo waits for a power cycle.
     pub waits: bool,
-    /// Whether the agent has to repair it or follow an edit of its `cores`, even if it is not managed. A VM with a memory ceiling has
-    /// that only while it is managed.
+    /// Whether the agent has to repair it, even if it is not managed.
     pub needs_correction: bool,
     /// Whether it is hibernated with pending values of this program.
     pub is_hibernated_with_pending: bool,
@@ -35,7 +32,7 @@ pub struct Aftermath {
 pub struct GuestState {
     pub is_managed: bool,
     pub runs: bool,
-    /// See [`Preparation::next_start`].
+    /// See [`Circumstances::doubts_dimms`].
     pub doubts_dimms: bool,
 }
 
@@ -52,7 +49,7 @@ impl Aftermath {
         let command = restore_command_from_notes(vm, &text);
         let is_ours = state.is_managed
             || place_of_line(&text).is_some()
-            || VmConfig::parse(&text).next().virtio_mem.is_some()
+            || VmConfig::parse(&text).next().own_args() != OwnArgs::default()
             || files.read(&record_path(vm))?.is_some();
         if !is_ours && command.is_none() {
             return Ok(Self::default());
@@ -79,36 +76,16 @@ impl Aftermath {
                     node: hardware,
                     runs: state.runs,
                     doubts_dimms,
+                    old_cores: OldCores::default(),
                 })
                 .0;
-            let like = similar_vm(files, &guest.config, &preparation);
-            (found.next_start.conflicts).extend(like.map(Conflict::LooksPrepared));
             found.waits = preparation.waits_for_power_cycle();
             let repairs = &found.next_start.repairs;
-            let is_faulty = repairs.iter().any(|repair| repair.is_news())
-                || preparation
-                    .size_edit(Resource::Cpu)
-                    .is_some_and(|edit| edit.is_held_back);
-            let may_change = state.is_managed || !preparation.has_had_memory_ceiling();
-            let is_due = is_faulty && may_change || repairs.contains(&Repair::Withheld);
+            let is_due = repairs.iter().any(|repair| repair.is_for_any_vm());
             found.needs_correction = is_due && guest.config.lock.is_none();
             found.is_hibernated_with_pending =
                 guest.config.is_hibernated() && preparation.withhold().is_some();
         }
         Ok(found)
     }
-}
-
-/// A prepared VM whose values the plain one with this `config` has. Records that cannot be read do not count.
-fn similar_vm(
-    files: &impl SharedFiles,
-    config: &VmConfig,
-    preparation: &Preparation<'_>,
-) -> Option<VmId> {
-    let is_held = config.vcpus.is_some() || config.cpulimit.is_some() || config.shares == Some(0);
-    if !is_held || config.created.is_none() || preparation.is_prepared() {
-        return None;
-    }
-    let mut vms = files.guests(PREPARED).ok()?.into_iter();
-    vms.find(|vm| read_record(files, *vm).is_ok_and(|record| preparation.looks_like(&record)))
 }

@@ -12,7 +12,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use vm_autoscale_model::{
-    Amount, Change, ConfiguredOptions, GuestKind, Method, Mib, Moment, SizeOption, SizeValue,
+    Amount, Change, ConfiguredOptions, GuestKind, Method, Mib, Moment, Resource, SizeOption,
+    SizeValue,
 };
 
 use super::edits::Edit;
@@ -35,6 +36,9 @@ pub struct Baseline {
     /// Whether the admin wrote "no CPU limit" as `cpulimit: 0`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     zero_cpulimit: bool,
+    /// The time of the last intent for each resource. It outlasts the intent, and so gives a cooldown to a change whose end a kill has lost.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) begun: BTreeMap<Resource, Moment>,
 }
 
 /// A change of one option. After the change, `from` and `to` both contain the result.
@@ -89,20 +93,24 @@ fn is_written_in_steps(kind: GuestKind, option: SizeOption) -> bool {
 }
 
 impl Baseline {
-    /// The baseline of a VM that no agent has changed.
-    pub fn new(own: ConfiguredOptions) -> Self {
-        Self {
+    /// The baseline of a VM with the options `is`, of whose past nothing is known.
+    pub fn new(is: ConfiguredOptions) -> Self {
+        Self::from_configured_options(is, &is)
+    }
+
+    /// The baseline of a VM with the configured options `own`. All other values in `is` count as set by the agent.
+    pub(super) fn from_configured_options(own: ConfiguredOptions, is: &ConfiguredOptions) -> Self {
+        let mut baseline = Self {
             own,
             intents: BTreeMap::new(),
             reach: BTreeMap::new(),
             recent: RecentValues::default(),
             zero_cpulimit: false,
+            begun: BTreeMap::new(),
+        };
+        if own.has_grown_into_slots() {
+            baseline.own.vcpus = None;
         }
-    }
-
-    /// The baseline of a VM with the configured options `own`. All other values in `is` count as set by the agent.
-    pub(super) fn from_configured_options(own: ConfiguredOptions, is: &ConfiguredOptions) -> Self {
-        let mut baseline = Self::new(own);
         baseline.accept_configuration(is, &[], Moment::default());
         baseline
     }
@@ -215,6 +223,7 @@ impl Baseline {
                 None if deleted(option) => None,
                 None => continue,
             };
+            self.begun.insert(option.method().resource(), at);
             self.extend_reach(option, to);
             self.remember_value(option, recent::ReplacedBy::Agent, at);
             self.intents
@@ -335,7 +344,9 @@ impl Baseline {
         next: &ConfiguredOptions,
     ) -> Vec<SizeOption> {
         let waits = |(option, intent): &(SizeOption, Intent)| {
-            next.get(*option) != is.get(*option) && next.get(*option) == intent.to
+            // Beside our slots, the configured `vcpus` are pending on purpose.
+            let is_on_purpose = *option == SizeOption::Vcpus && is.has_vcpu_slots;
+            next.get(*option) != is.get(*option) && next.get(*option) == intent.to && !is_on_purpose
         };
         self.unfinished_intents()
             .filter(waits)
@@ -362,6 +373,11 @@ impl Baseline {
             let mut is_known = to == from || intent.is_some_and(covers);
             if let (true, Some((least, most))) = (was_restored, self.reach.get(&option)) {
                 is_known |= to == self.own.get(option) || SizeOption::is_between(to, *least, *most);
+            }
+            if option == SizeOption::Vcpus {
+                let had_slots = is.has_vcpu_slots || from > Some(self.own.max_vcpus.into());
+                let is_power_cycle = had_slots && to == self.own.get(option);
+                is_known |= is_power_cycle || is.has_grown_into_slots();
             }
             let from = effective_size(option, from, &self.own);
             (!is_known).then_some(Edit {
@@ -401,8 +417,10 @@ impl Baseline {
             }
             self.zero_cpulimit &= !(is_configured && option == SizeOption::Cpulimit);
         }
-        // The agent never changes `cores` of a VM.
+        // The agent never scales `cores` or `args` of a VM.
         self.own.max_vcpus = is.max_vcpus;
+        self.own.virtio_mem = is.virtio_mem;
+        self.own.has_vcpu_slots = is.has_vcpu_slots;
         let intents = &mut self.intents;
         for option in SizeOption::ALL {
             let value = is.get(option);
@@ -451,12 +469,6 @@ impl Baseline {
     /// Adds values that the admin requested through the agent to the configured options: `options` in the configuration
     /// `is`.
     pub(super) fn adopt_configured_options(&mut self, is: &ConfiguredOptions, options: &[&str]) {
-        // The number of vCPUs must stay the same. If `vcpus` is not set, a larger `cores` would increase it.
-        if options.contains(&"cores") && !options.contains(&SizeOption::Vcpus.name()) {
-            let all = effective_size(SizeOption::Vcpus, None, &self.own);
-            self.own
-                .set(SizeOption::Vcpus, self.own.get(SizeOption::Vcpus).or(all));
-        }
         let named = |option: &SizeOption| options.contains(&option.name());
         for option in SizeOption::ALL.into_iter().filter(named) {
             self.own.set(option, is.get(option));
@@ -472,7 +484,7 @@ fn effective_size(option: SizeOption, value: SizeValue, of: &ConfiguredOptions) 
     value.or(all)
 }
 
-/// Whether the edit of `option` only keeps a VM at its size below a higher ceiling, as the `qm set` that `prepare` prints does.
+/// Whether the edit of `option` only keeps a VM at its size below a higher ceiling, as the `qm set` that the journal names does.
 fn is_preparation(option: SizeOption, was: &ConfiguredOptions, is: &ConfiguredOptions) -> bool {
     match option {
         _ if is.kind == GuestKind::Lxc => false,

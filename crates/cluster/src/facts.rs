@@ -4,6 +4,7 @@
 //! writes its own node into the file, and then changes the VM.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +23,8 @@ use super::migration::first_facts;
 use super::notes;
 
 const DAY_MINUTES: i64 = 24 * 60;
+/// The time within which a command has changed the guest, also if it waits for the guest's lock.
+const USUAL_COMMAND: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FactsError {
@@ -169,9 +172,12 @@ impl VmFacts {
     ) -> Result<Option<Self>, FactsError> {
         let config = VmConfig::parse(text);
         let facts = Self::read(files, vm)?.filter(|facts| facts.matches_config(&config));
-        let (None, Some(notes)) = (&facts, read_notes(text)) else {
+        let notes = read_notes(text).unwrap_or_default();
+        if facts.is_some()
+            || notes.is_empty() && !config.configured_options().has_grown_into_slots()
+        {
             return Ok(facts);
-        };
+        }
         let facts = Self::with_sources(files, (node, vm), &config, &notes, clock::now())?;
         let is_copy = facts.baseline.agent_values().next().is_some();
         Ok(is_copy.then_some(facts))
@@ -377,6 +383,30 @@ impl VmFacts {
         {
             self.change_minutes.pop_front();
         }
+    }
+
+    /// The times from which the cooldowns count for an agent of `node` that starts `now`. A change without a stored end has lasted at
+    /// most until now.
+    pub(super) fn cooldowns(&self, node: &NodeName, now: Moment) -> Vec<(Resource, Moment)> {
+        let made = self
+            .changes
+            .iter()
+            .filter(|(_, change)| change.node == *node);
+        let mut times: Vec<_> = made
+            .map(|(resource, change)| (*resource, change.at))
+            .collect();
+        let open = self.baseline.unfinished_intents();
+        times.extend(open.map(|(option, intent)| (option.method().resource(), intent.at)));
+        for (resource, begun) in &self.baseline.begun {
+            if self
+                .changes
+                .get(resource)
+                .is_none_or(|change| change.at < *begun)
+            {
+                times.push((*resource, now.min(*begun + USUAL_COMMAND)));
+            }
+        }
+        times
     }
 
     /// The state that the last owner's decisions had learned.

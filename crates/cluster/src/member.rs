@@ -398,11 +398,9 @@ impl Member {
         // If this agent did not track the VM before, an open intent marks an interrupted change. After a crash, the
         // agent's own disk can also lack its last changes.
         if let (true, Some(facts)) = (is_new, &facts) {
-            let open = facts.baseline.unfinished_intents();
-            let open = open.map(|(option, intent)| (vm, option.method().resource(), intent.at));
-            let made = facts.changes.iter().filter(|(_, it)| it.node == self.node);
-            let made = made.map(|(resource, change)| (vm, *resource, change.at));
-            view.cool_downs.extend(open.chain(made));
+            let times = facts.cooldowns(&self.node, clock.now).into_iter();
+            view.cool_downs
+                .extend(times.map(|(resource, at)| (vm, resource, at)));
         }
         self.own.insert(
             vm,

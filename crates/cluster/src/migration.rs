@@ -22,13 +22,17 @@ fn unreadable(why: impl ToString) -> FilesError {
     FilesError::Failed(why.to_string())
 }
 
+fn is_earlier(record: &str) -> bool {
+    Format::Preparation.version_of(record) < Format::Preparation.version().into()
+}
+
 /// Decodes the record of `vm`, of any format.
 pub(crate) fn decode_record(
     files: &impl SharedFiles,
     vm: VmId,
     text: &str,
 ) -> Result<Result<Record, DecodeError>, FilesError> {
-    if Format::Preparation.version_of(text) == 1
+    if is_earlier(text)
         && let Some(node) = node_of(files, vm)?
     {
         let guest = OwnedConfig::read(files, &node, vm).map_err(unreadable)?;
@@ -80,7 +84,7 @@ pub fn migrate_guests(files: &impl SharedFiles, node: &NodeName) -> Result<(), F
     }
     for vm in files.guests(PREPARED)?.into_iter().filter(is_here) {
         let text = files.read(&record_path(vm))?;
-        if text.is_some_and(|text| Format::Preparation.version_of(text) == 1)
+        if text.is_some_and(|text| is_earlier(&text))
             && let Ok(record) = read_record(files, vm)
         {
             write_record(files, vm, &record)?;

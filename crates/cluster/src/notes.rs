@@ -17,6 +17,7 @@ use vm_autoscale_pve::{VmConfig, read_notes};
 use super::baseline::Baseline;
 use super::restore::{SetCommand, command};
 pub(super) use placement::with_line;
+pub(super) use rewrite::text_for;
 pub use rewrite::{Occasion, Rewrite, is_only_record};
 
 /// The beginning of the line in each version.

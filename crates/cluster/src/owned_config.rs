@@ -4,17 +4,16 @@ use crate::authorization::{Denied, is_verbatim, read_config_text, unlocked_confi
 use crate::baseline::Baseline;
 use crate::facts::VmFacts;
 use crate::files::{FilesError, SharedFiles, config_path, facts_path};
-use crate::notes::{baseline_in_notes, sentence, with_line};
-use crate::preparation_records::{read_record, write_record};
+use crate::notes::{Occasion, sentence, text_for, with_line};
+use crate::preparation_records::{is_prepared, read_record, write_record};
 use vm_autoscale_host::clock;
 use vm_autoscale_model::{
-    ConfiguredOptions, Moment, NodeName, OutcomeCause, SizeOption, UserLimits, UserSettings, VmId,
-    VmSettings,
+    ConfiguredOptions, Cores, Moment, NodeName, OutcomeCause, SizeOption, UserLimits, UserSettings,
+    VmId, VmSettings,
 };
 use vm_autoscale_preparation::{
     Applied, Change, Circumstances, GuestFile, Preparation, Record, Repair,
 };
-use vm_autoscale_pve::StartNode;
 use vm_autoscale_pve::config_file::ConfigLines;
 use vm_autoscale_pve::{VmConfig, read_notes};
 
@@ -32,8 +31,6 @@ pub struct OwnedConfig {
     /// The record of these sizes; `None` if no agent has changed the guest.
     pub baseline: Option<Baseline>,
     pub lines: ConfigLines,
-    /// See [`GuestFile::noted`].
-    noted: ConfiguredOptions,
     /// See [`GuestFile::unfinished`].
     unfinished: Vec<SizeOption>,
 }
@@ -48,16 +45,13 @@ impl OwnedConfig {
     fn new(node: &NodeName, vm: VmId, text: String, facts: Option<VmFacts>) -> Self {
         let (config, at) = (VmConfig::parse(&text), clock::now());
         let unfinished = facts.as_ref().map(|facts| facts.left_pending(&text));
-        let noted = baseline_in_notes(&config, &read_notes(&text).unwrap_or_default());
         let baseline = facts.map(|mut facts| {
             facts.accept(&text, at);
             facts.baseline
         });
-        let present = config.configured_options();
-        let configured = ConfiguredOptions {
-            virtio_mem: present.virtio_mem,
-            ..baseline.as_ref().map_or(present, |baseline| baseline.own)
-        };
+        let configured = baseline
+            .as_ref()
+            .map_or(config.configured_options(), |baseline| baseline.own);
         Self {
             node: node.clone(),
             vm,
@@ -67,7 +61,6 @@ impl OwnedConfig {
             configured,
             at,
             baseline,
-            noted: noted.own,
             unfinished: unfinished.unwrap_or_default(),
         }
     }
@@ -111,7 +104,6 @@ impl OwnedConfig {
             config: &self.config,
             lines: &self.lines,
             configured: self.configured,
-            noted: self.noted,
             unfinished: &self.unfinished,
         }
     }
@@ -169,10 +161,8 @@ impl OwnedConfig {
         files: &impl SharedFiles,
         now: Moment,
     ) -> Result<Vec<crate::Edit>, Denied> {
-        // The balloon of a ceiling looks like a minimum from the moment in which a tool deletes `shares` until the repair.
         if !self.configured.auto_ballooning().can_lower()
             || self.config.is_pending(SizeOption::Balloon.name())
-            || self.known_preparation(files).has_memory_ceiling()
         {
             return Err(Denied::State(OutcomeCause::Edited));
         }
@@ -202,6 +192,65 @@ impl OwnedConfig {
         }
         let vcpus = self.set_by_agent(SizeOption::Vcpus.name());
         self.write_options(files, &self.configured, vcpus, now)
+    }
+
+    /// Writes that a running VM, whose vCPUs the agent plugs itself, has `count` of them, and keeps those of its next start. Returns the
+    /// edits by hand that the caller must report. The caller has held the VM's lock since [`Self::read`].
+    ///
+    /// # Errors
+    /// [`Denied`]: the file is unchanged.
+    pub fn write_vcpus(
+        &self,
+        files: &impl SharedFiles,
+        count: u32,
+        in_notes: bool,
+        now: Moment,
+    ) -> Result<Vec<crate::Edit>, Denied> {
+        let name = SizeOption::Vcpus.name();
+        unlocked_config_with_text(files, &self.node, self.vm)?;
+        if !self.config.is_plugged_by_agent() {
+            return Err(Denied::State(OutcomeCause::Edited));
+        }
+        let is_configured_size = self.configured.cpu_size() == Some(Cores::whole(count));
+        let active = if is_configured_size {
+            self.configured.vcpus
+        } else {
+            Some(count)
+        };
+        let at_start = self.config.next_as_configured(&self.configured).vcpus;
+
+        let mut facts = match VmFacts::find(files, &self.node, self.vm, &self.text)? {
+            Some(facts) if facts.owner == self.node => facts,
+            Some(facts) => facts.with_owner(self.node.clone(), now),
+            None => VmFacts::new(
+                self.node.clone(),
+                &self.config,
+                &read_notes(&self.text).unwrap_or_default(),
+                now,
+            ),
+        };
+        let mut edits = facts.accept(&self.text, now);
+        edits.retain(|edit| !is_prepared(files, self.vm, edit));
+        let setting = active.map_or(("delete", name.to_owned()), |count| {
+            (name, count.to_string())
+        });
+        facts
+            .baseline
+            .record_intent(&self.config.configured_options(), &[setting], now);
+        // A pending value ends when the active one equals it.
+        if active == at_start {
+            facts.baseline.own.vcpus = at_start;
+        }
+        facts.write(files, self.vm)?;
+
+        let mut lines = self.lines.clone();
+        lines.set_now(name, active.map(|count| count.to_string()).as_deref());
+        lines.set_pending(name, at_start.map(|count| count.to_string()).as_deref());
+        let text = text_for(facts, &lines.text(), &Occasion::AfterCommand, in_notes, now);
+        if text != self.lines.text() {
+            self.replace(files, &text)?;
+        }
+        Ok(edits)
     }
 
     /// Writes those of the `values` that are among `which` and that the file lacks. Returns the edits by hand that no round has settled yet, which
@@ -249,8 +298,13 @@ impl OwnedConfig {
         in_notes: bool,
     ) -> Result<(), Denied> {
         let applied = self.apply(files, change, runs)?;
-        let notes = (applied.notes.as_ref()).filter(|_| in_notes || sentence::is_in(&self.text));
-        let mut text = sentence::with(&applied.text, notes);
+        let has_line = in_notes || sentence::is_in(&self.text);
+        let line = if has_line {
+            applied.line.as_deref()
+        } else {
+            None
+        };
+        let mut text = sentence::with(&applied.text, line);
         // After a release, the guest may still have a size that it needed, and the line about it in its notes.
         let left = self.agents_options();
         let is_replaced = |option: &SizeOption| {
@@ -321,22 +375,16 @@ impl OwnedConfig {
     pub fn repair(
         &self,
         files: &impl SharedFiles,
-        runs: bool,
-        node: StartNode,
-        doubts_dimms: bool,
+        circumstances: Circumstances,
         in_notes: bool,
     ) -> Result<Vec<Repair>, Denied> {
         let preparation = self.preparation(files)?;
-        let (found, change) = preparation.next_start(Circumstances {
-            node,
-            runs,
-            doubts_dimms,
-        });
+        let (found, change) = preparation.next_start(circumstances);
         if let Some((record, lines)) = preparation.with_withheld() {
             self.replace(files, &lines.text())?;
             write_record(files, self.vm, &record)?;
         } else if !found.repairs.is_empty() {
-            self.write(files, &change, runs, in_notes)?;
+            self.write(files, &change, circumstances.runs, in_notes)?;
         }
         Ok(found.repairs)
     }
@@ -353,7 +401,7 @@ impl OwnedConfig {
         Ok(())
     }
 
-    /// Gives a new clone the percentages of its template, and keeps it prepared for them. Limits of its own have precedence.
+    /// Gives a new clone the limits of its template, and keeps it prepared for them. Limits of its own have precedence.
     pub fn inherit_limits(&self, files: &impl SharedFiles) -> Result<(), Denied> {
         let preparation = self.preparation(files)?;
         // The template can have been deleted.
@@ -375,7 +423,7 @@ impl OwnedConfig {
     /// record. The caller has held the VM's lock since [`Self::read`].
     pub fn remove_spent_line(&self, files: &impl SharedFiles) -> Result<(), Denied> {
         let (preparation, left) = (self.preparation(files)?, self.agents_options());
-        let pending = preparation.pending_of_editions();
+        let pending = preparation.pending_sizes();
         let next = self.config.next().configured_options();
         let is_replaced = |option: &SizeOption| {
             pending.contains(&option.name())

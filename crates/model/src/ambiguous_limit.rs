@@ -146,10 +146,11 @@ mod tests {
         balloon: None,
         shares: None,
         virtio_mem: Mib::ZERO,
+        has_vcpu_slots: false,
         before_prepare: crate::BeforePrepare {
             has_added_cores: false,
             memory: None,
-            vcpus: None,
+            cpu: None,
             has_set_shares: false,
         },
     };

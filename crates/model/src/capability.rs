@@ -84,6 +84,14 @@ impl Setting {
             value: value.to_string(),
         }
     }
+
+    /// The option that the setting changes, and its value; `None` for `--delete`.
+    pub fn target(&self) -> (&str, Option<&str>) {
+        match self.option.as_str() {
+            "delete" => (&self.value, None),
+            option => (option, Some(&self.value)),
+        }
+    }
 }
 
 /// The capabilities of all methods of one guest.

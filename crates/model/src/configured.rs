@@ -151,6 +151,9 @@ pub struct ConfiguredOptions {
     /// The most that the virtio-mem device in `args` can add. It comes from the present file, and is not stored with the options.
     #[serde(skip)]
     pub virtio_mem: Mib,
+    /// Whether the agent plugs the vCPUs through slots in `args`. This comes from the present file too.
+    #[serde(skip)]
+    pub has_vcpu_slots: bool,
     /// What `prepare` has replaced. It comes from the record of `prepare`, and is not stored with the options.
     #[serde(skip)]
     pub before_prepare: BeforePrepare,
@@ -167,11 +170,16 @@ impl ConfiguredOptions {
             self.memory = memory.min(self.memory);
             self.shares = shares;
         }
-        if before.vcpus.is_some() {
-            self.vcpus = before.vcpus;
-            self.cpulimit = None;
+        if let Some((vcpus, cpulimit)) = before.cpu {
+            self.vcpus = Some(vcpus);
+            self.cpulimit = cpulimit;
         }
         self
+    }
+
+    /// Whether `vcpus` is above the cores. Only the slots let a VM start with that, so it is the agent's value.
+    pub fn has_grown_into_slots(&self) -> bool {
+        self.has_vcpu_slots && self.vcpus > Some(self.max_vcpus)
     }
 
     /// The `balloon` of a VM, if it is less than all memory.

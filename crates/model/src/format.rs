@@ -56,7 +56,8 @@ impl Format {
     /// where they are opened.
     pub const fn version(self) -> u32 {
         match self {
-            Self::State | Self::Preparation => 2,
+            Self::State => 2,
+            Self::Preparation => 3,
             _ => 1,
         }
     }

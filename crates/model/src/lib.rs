@@ -90,7 +90,7 @@ pub use command::{
     Actor, Command, CommandOutcome, CommandRecord, ExpectedChange, PauseScope, REASON_MAX,
 };
 pub use configured::{ConfiguredOptions, SizeOption, SizeValue};
-pub use correction::Correction;
+pub use correction::DimmsUndone;
 pub use event::{Day, Event, EventKind, Severity, VmRef};
 pub use exclusion::{EXCLUDING_TAG, Exclusion, GuestSize, IgnoredTag, has_excluding_tag};
 pub use figures::{

@@ -90,6 +90,8 @@ pub enum FileUpdate {
     RestoreBalloon,
     /// A stopped VM gets its configured `vcpus` back, because programs count the CPUs once, at their start.
     RestoreVcpus,
+    /// `vcpus` follows the slots that are occupied in QEMU, after a kill of the agent or an edit.
+    FollowVcpus,
 }
 
 impl FileUpdate {

@@ -19,8 +19,8 @@ pub const CEILING_PER_OVERHEAD: u64 = 44;
 pub struct BeforePrepare {
     /// `memory`, `balloon` and `shares`; `None` if the balloon is the admin's.
     pub memory: Option<(Mib, Option<Mib>, Option<u32>)>,
-    /// The number of vCPUs; `None` if the CPU limit is the admin's.
-    pub vcpus: Option<u32>,
+    /// The number of vCPUs and the CPU limit; `None` unless `prepare` has put more vCPUs behind a CPU limit.
+    pub cpu: Option<(u32, Option<Cores>)>,
     /// Whether `shares: 0` is that of `prepare`, also if the admin has edited `balloon` since.
     pub has_set_shares: bool,
     /// Whether `prepare` has added cores.
@@ -74,6 +74,9 @@ pub struct Prepared {
     /// The change of the virtio-mem device in `args`, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub virtio_mem: Option<VirtioMemChange>,
+    /// The number of slots for vCPUs that the VM gets in `args`, if they change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vcpu_slots: Option<u32>,
     /// The lines for Terraform.
     #[serde(default)]
     pub terraform: TerraformLines,
@@ -85,9 +88,13 @@ pub struct Prepared {
 impl Prepared {
     /// Whether the command has, or had, anything to set.
     pub fn has_changes(&self) -> bool {
-        !self.set.is_empty()
-            || self.deflate_on_oom == DeflateOnOom::Added
+        !self.set.is_empty() || self.changes_args()
+    }
+
+    pub fn changes_args(&self) -> bool {
+        self.deflate_on_oom == DeflateOnOom::Added
             || self.virtio_mem.is_some()
+            || self.vcpu_slots.is_some()
     }
 }
 

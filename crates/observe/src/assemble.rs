@@ -75,20 +75,24 @@ impl Readings {
                 let ConfiguredOptions {
                     max_vcpus,
                     virtio_mem,
+                    has_vcpu_slots,
                     vcpus: present,
                     ..
                 } = vm.configured_options;
                 // A baseline lags behind a power cycle for a moment. Its unset `vcpus` must not mean all cores of a new ceiling.
                 let lags = configured.max_vcpus != max_vcpus;
-                let vcpus = configured.vcpus.or(present.filter(|_| lags));
+                let vcpus = configured
+                    .vcpus
+                    .or(present.filter(|_| lags && !has_vcpu_slots));
                 vm.configured_options = ConfiguredOptions {
                     max_vcpus,
                     virtio_mem,
+                    has_vcpu_slots,
                     vcpus,
                     ..*configured
                 };
-                // A grown VM has its configured `vcpus` pending, which is no new size.
-                if vcpus.is_some() && present > vcpus {
+                // A scaled VM has its configured `vcpus` pending, which is no new size.
+                if has_vcpu_slots && present != vcpus {
                     vm.pending.retain(|option| option != "vcpus");
                 }
                 // The same holds for the `memory` of a VM with DIMMs.

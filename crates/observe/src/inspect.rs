@@ -11,7 +11,7 @@ use vm_autoscale_model::{
     Capabilities, Capability, CapabilityCause, ConfiguredOptions, GuestKind, Limits, Mib, Moment,
     NodeName, Power, Reading, Resource, VmId, VmName, VmSettings, VmView,
 };
-use vm_autoscale_pve::advice::{VirtioMemUse, advise_running, growth_range};
+use vm_autoscale_pve::advice::{VirtioMemUse, growth_range};
 use vm_autoscale_pve::process::QemuProcess;
 use vm_autoscale_pve::qmp::{self, Answers, GuestStats};
 use vm_autoscale_pve::virtio_mem::Support;
@@ -327,8 +327,8 @@ impl VmReadings {
         let system = GuestSystem::of(&config, self.deflates_on_oom);
         let has_device = runs && config.has_balloon() && config.pinned_because().is_none();
         let advice = advice(
+            vm,
             &next,
-            runs.then_some((&known, configured)),
             places,
             wish,
             Methods::wanted_by(own, configured),
@@ -351,11 +351,11 @@ impl VmReadings {
     }
 }
 
-/// The advice for a VM that starts with `next`, and may be `running` with its configured sizes. `balloon` tells whether its
+/// The advice for a VM that starts with `next`. `balloon` tells whether its
 /// driver answers, if that can be seen.
 fn advice(
+    vm: VmId,
     next: &VmConfig,
-    running: Option<(&VmConfig, &ConfiguredOptions)>,
     places: &StartNodes,
     wish: TargetSize,
     mut methods: Methods,
@@ -373,21 +373,12 @@ fn advice(
         (methods.ceiling, methods.dimms, methods.virtio_mem) =
             (false, false, VirtioMemUse::Ignored);
     }
-    let mut advice = match running {
-        Some((config, configured)) => advise_running(config, configured, places, wish, methods),
-        None => advise(next, places, wish, methods),
-    };
+    let mut advice = advise(vm, next, places, wish, methods);
     if let Some(why) = silence {
         let what = "more memory, until the balloon driver answers";
         advice.refuse(Resource::Memory, what, why.to_string());
     }
     let prepared = advice.applied_to(next);
-    if balloon.is_none()
-        && prepared.memory > next.memory.max(prepared.configured_options().most_memory())
-    {
-        let why = "whether the guest has the driver virtio_balloon; without it, the guest always has the new maximum memory";
-        advice.not_known.push(why.to_owned());
-    }
     advice.growth = growth_range(&prepared, places, wish, methods);
     advice.growth_at_next_start = growth_range(next, places, wish, methods);
     advice

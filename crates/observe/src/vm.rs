@@ -527,7 +527,7 @@ pub(super) fn unmeasured_view(
         methods: Vec::new(),
         cpu: CpuView {
             // The VM would not start with more `vcpus` than its pending cores.
-            most_vcpus: config.useful_vcpus().min(config.next().max_vcpus()),
+            most_vcpus: config.useful_vcpus().min(config.next().most_vcpus()),
             configured: config.plugged_vcpus(),
             vcpus: Reading::unknown(unknown),
             idle: 0,

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 
 use vm_autoscale_cluster::{SharedFiles, virtio_mem_support};
 use vm_autoscale_model::{
-    Actor, AdminLimits, Amount, ConfiguredOptions, Correction, CpuMethod, FailedPlug, GrowthRange,
-    GuestKind, GuestReach, Hindrance, LastBoot, Limits, MemoryMethod, Method, Mib, Mode, Moment,
-    PlugFault, Resource, Selection, UserLimits, VmSettings,
+    Actor, AdminLimits, Bound, ConfiguredOptions, CpuMethod, DimmsUndone, FailedPlug, GrowthRange,
+    GuestKind, GuestReach, Hindrance, Limits, MemoryMethod, Method, Mib, Mode, Moment, PlugFault,
+    RequestedLimits, Resource, Selection, UserLimits, VmSettings,
 };
-use vm_autoscale_observe::{Inspection, VmReadings};
-use vm_autoscale_preparation::{Change, ForClones, Preparation, Ranges, SizeEdit};
+use vm_autoscale_observe::Inspection;
+use vm_autoscale_preparation::{Change, ForClones, Preparation, Ranges};
 use vm_autoscale_pve::advice::resize::size_of;
 use vm_autoscale_pve::guest_agent::has_guest_agent;
-use vm_autoscale_pve::{Advice, Hotplug, Methods, VmConfig};
+use vm_autoscale_pve::{Hotplug, Methods};
 
-use crate::{Inputs, PrepareOrder, Refusal, automatic, ceiling, reach, writing};
+use crate::{Inputs, PrepareOrder, Refusal, automatic, ceiling, reach};
 
 /// The advice for one set of limits.
 #[derive(Debug, Clone)]
@@ -31,8 +31,8 @@ pub(super) struct Advised {
 /// What the agent has to do by itself.
 #[derive(Debug, Clone)]
 pub(super) enum Automatic {
-    /// Make this change, without which the guest is worse off than a plain VM. The journal gets the correction.
-    Correct(Box<Change>, Option<Correction>),
+    /// Make this change, which takes memory hotplug back.
+    UndoDimms(Box<Change>, DimmsUndone),
     /// Follow this advice.
     Prepare(Box<Advised>),
 }
@@ -91,11 +91,7 @@ impl Assessment {
             inputs,
             preparation: &preparation,
             settings: &configured,
-            config: &guest.config,
-            configured: &guest.configured,
-            is_for_next_start: false,
             is_root: order.is_root,
-            has_ceiling: preparation.has_memory_ceiling(),
             base,
             deflates: order.deflate_on_oom || guest.config.next().deflate_on_oom == Some(true),
             next: ConfiguredOptions {
@@ -135,11 +131,20 @@ impl Assessment {
         let shrinks_always =
             |resource: &Resource| admins.shrinks_always(*resource, &adviser.next, &settings.ledger);
         let has_own_limits = settings.vms.contains_key(&guest.vm) || limits.has_values();
+        let mut inherited = admins.relative.as_admin_limits();
+        // The slots of a clone do not say how many of them it may use.
+        if let Some(max) = admins.cpu.max {
+            let range = inherited.cpu.get_or_insert(RequestedLimits {
+                min: None,
+                max: None,
+            });
+            range.max.get_or_insert(Bound::Size(max));
+        }
         let for_clones =
-            (guest.config.template && !admins.relative.is_empty()).then(|| ForClones {
+            (guest.config.template && inherited != AdminLimits::default()).then(|| ForClones {
                 template: guest.vm,
                 limits: if has_own_limits {
-                    admins.relative.as_admin_limits()
+                    inherited
                 } else {
                     AdminLimits::default()
                 },
@@ -169,15 +174,9 @@ impl Assessment {
     /// The change that the agent has to make by itself.
     pub fn due(&self) -> Option<Due> {
         Some(match self.automatic.as_ref()? {
-            Automatic::Correct(..) => Due::Correction,
+            Automatic::UndoDimms(..) => Due::Correction,
             Automatic::Prepare(_) => Due::Preparation,
         })
-    }
-
-    /// Whether a preparation gives the VM a memory ceiling, which depends on those of the other VMs.
-    pub fn sets_ceiling(&self) -> bool {
-        let memory = self.advised.ranges.get(&Resource::Memory);
-        memory.is_some_and(|range| range.method == Method::Balloon)
     }
 }
 
@@ -215,15 +214,8 @@ struct Adviser<'a, F> {
     preparation: &'a Preparation<'a>,
     /// The settings from the configuration.
     settings: &'a VmSettings,
-    /// The configuration for which advice is wanted, and its configured options.
-    config: &'a VmConfig,
-    configured: &'a ConfiguredOptions,
-    /// Whether the VM has that configuration only at its next start, so that the running guest does not restrict the advice.
-    is_for_next_start: bool,
     /// See [`PrepareOrder::is_root`].
     is_root: bool,
-    /// Whether a preparation has given the VM a memory ceiling, which `memory.method: auto` keeps.
-    has_ceiling: bool,
     /// The options to which percentages refer.
     base: ConfiguredOptions,
     /// The configured options at the next start.
@@ -246,7 +238,7 @@ impl<F: SharedFiles> Adviser<'_, F> {
             .with_limits(limits)
             .for_guest(&self.base)
             .into_owned();
-        let config = self.config.clone();
+        let config = guest.config.clone();
         let places = self.inputs.places()?;
         if config.kind() == GuestKind::Lxc {
             let found = Inspection::of_container(guest.vm, config, places);
@@ -268,10 +260,6 @@ impl<F: SharedFiles> Adviser<'_, F> {
             wanted.memory.method = MemoryMethod::Off;
         }
         let readings = self.inputs.vm()?;
-        let stopped = self.is_for_next_start.then(|| VmReadings {
-            answers: None,
-            ..readings.clone()
-        });
         let maximum = Limits::widest(&wanted, &self.next).memory_max;
         let (mut places, mut driver_obstacle) = (places.clone(), None);
         if maximum > self.next.memory || wanted.memory.method == MemoryMethod::VirtioMem {
@@ -281,46 +269,32 @@ impl<F: SharedFiles> Adviser<'_, F> {
         }
         let configured = ConfiguredOptions {
             before_prepare: self.base.before_prepare,
-            ..*self.configured
+            ..guest.configured
         };
         places.virtio_mem.may_change_args = self.is_root;
         let has_dimms = config.next().hotplug.contains(&Hotplug::Memory);
-        if wanted.memory.method == MemoryMethod::Auto && self.has_ceiling && !has_dimms {
-            wanted.memory.method = MemoryMethod::Balloon;
-        }
         let next = readings
             .with_known_system(&config)
             .next_as_configured(&configured);
         let plugs = Methods::wanted_by(&wanted, &configured).choose_virtio_mem(&next);
-        let raises_ceiling = wanted.uses(Method::Balloon, &self.next)
+        let needs_ceiling = wanted.uses(Method::Balloon, &self.next)
             && !plugs
             && maximum > self.next.memory
             && !config.is_windows();
-        if raises_ceiling {
+        if needs_ceiling {
             places.ceiling = ceiling::limit(self.inputs, &self.next, maximum, self.deflates)?;
             driver_obstacle = ceiling::driver_obstacle(self.inputs)?.filter(|_| !has_dimms);
         }
         if driver_obstacle.is_some() {
             wanted.memory.method = MemoryMethod::Off;
         }
-        let mut found = (stopped.as_ref().unwrap_or(readings)).inspection(
-            guest.vm,
-            config,
-            &wanted,
-            &configured,
-            &places,
-        );
+        let mut found = readings.inspection(guest.vm, config, &wanted, &configured, &places);
         if let Some(why) = driver_obstacle {
             found
                 .advice
                 .refuse(Resource::Memory, "more memory", why.to_owned());
         }
-        let lowered = if found.advice.is_ceiling_lowered {
-            ceiling::unmeasured_boots(self.inputs)?
-        } else {
-            None
-        };
-        let ranges = automatic::ranges(&wanted, &self.next, &found.advice, plugs, lowered);
+        let ranges = automatic::ranges(&wanted, &self.next, &found.advice, plugs);
         Ok(Advised {
             own,
             found,
@@ -331,10 +305,10 @@ impl<F: SharedFiles> Adviser<'_, F> {
 
     /// Whether the VM cannot scale `resource` yet, and no limit asks for that.
     fn is_spare(&self, own: &VmSettings, resource: Resource) -> bool {
-        let config = self.config.next();
+        let config = self.inputs.guest.config.next();
         let can_scale = match resource {
             Resource::Cpu => {
-                config.hotplug.contains(&Hotplug::Cpu)
+                config.has_vcpu_hotplug()
                     || Some(Limits::widest(own, &self.next).cpu_max) > self.next.cpu_size()
             }
             Resource::Memory => config.has_balloon(),
@@ -370,28 +344,12 @@ impl<F: SharedFiles> Adviser<'_, F> {
             return Ok(None);
         }
         if !is_managed {
-            return Ok(self.give_edited_cores());
+            return Ok(None);
         }
         // Other users need the privileges of `prepare` to change these options.
         limits.cpu.take_if(|limit| limit.by != Actor::Root);
         limits.memory.take_if(|limit| limit.by != Actor::Root);
         let exclusion = self.inputs.exclusion()?;
-        if mode == Mode::Auto
-            && exclusion.is_none()
-            && let Some((resource, follow)) = self.follow_edit(&limits)?
-        {
-            hindrances.push((resource, Hindrance::PreparationDue));
-            return Ok(Some(follow));
-        }
-        if let Some(edit) = self.preparation.size_edit(Resource::Memory)
-            && self.squeezes(&edit)?
-        {
-            let (change, correction) = (
-                self.preparation.defer(&edit),
-                Correction::Deferred { to: edit.to },
-            );
-            return Ok(Some(Automatic::Correct(Box::new(change), Some(correction))));
-        }
         if let Some(undo) = self.undo_unused_dimms()? {
             return Ok(Some(undo));
         }
@@ -404,21 +362,10 @@ impl<F: SharedFiles> Adviser<'_, F> {
             );
             hindrances.push((Resource::Memory, Hindrance::Blocked { why }));
         }
-        if mode != Mode::Auto {
+        if mode != Mode::Auto || !self.settings.prepare {
             return Ok(None);
         }
-        if self.preparation.has_memory_ceiling()
-            && ceiling::last_boot(self.inputs)? == LastBoot::NoDriver
-        {
-            let config = &guest.config;
-            let has_ceiling = self.inputs.vm()?.runs() && config.memory_given() < config.memory;
-            let correction = Correction::CeilingUndone {
-                until_power_cycle: has_ceiling.then_some(config.memory),
-            };
-            let change = self.preparation.undo_ceiling(guest.vm);
-            return Ok(Some(Automatic::Correct(Box::new(change), Some(correction))));
-        }
-        // A script that sets the size of a clone expects plain options.
+        // Each clone would get our args, also one that is never managed.
         let is_unnamed_template = guest.config.template && !settings.vms.contains_key(&guest.vm);
         let exclusion = exclusion.or_else(|| {
             is_unnamed_template.then(|| {
@@ -440,8 +387,8 @@ impl<F: SharedFiles> Adviser<'_, F> {
         Ok(Some(Automatic::Prepare(Box::new(advised))))
     }
 
-    /// The resources that the agent has to prepare: with `prepare: true` those with new limits or a lost range, and always a lowered
-    /// ceiling that may fit now. Each has its new [`repeated`](vm_autoscale_preparation::PreparedRange::repeated). Adds those that lack options to `hindrances`.
+    /// The resources that `prepare: true` has to prepare: those with new limits or a lost range.
+    /// Each has its new [`repeated`](vm_autoscale_preparation::PreparedRange::repeated). Adds those that lack options to `hindrances`.
     fn due(
         &self,
         limits: &UserLimits,
@@ -449,12 +396,6 @@ impl<F: SharedFiles> Adviser<'_, F> {
         hindrances: &mut Vec<(Resource, Hindrance)>,
     ) -> Result<BTreeMap<Resource, Vec<Moment>>, Refusal> {
         let recorded = self.preparation.ranges();
-        let lowered = |resource| recorded.get(&resource)?.lowered.as_ref();
-        let has_new_boot = lowered(Resource::Memory)
-            .map_or(Ok(false), |boots| ceiling::has_new_boot(self.inputs, boots))?;
-        if !self.settings.prepare && !has_new_boot {
-            return Ok(BTreeMap::new());
-        }
         let all = self.advise(limits, true, &Resource::ALL)?;
         let advice = &all.found.advice;
         if let Some(why) = exclusion {
@@ -466,37 +407,21 @@ impl<F: SharedFiles> Adviser<'_, F> {
             );
             return Ok(BTreeMap::new());
         }
-        let mut due = if self.settings.prepare {
-            automatic::due(&all.ranges, &recorded, self.settings)
-        } else {
-            Vec::new()
-        };
-        let memory = all
-            .ranges
-            .get(&Resource::Memory)
-            .zip(recorded.get(&Resource::Memory));
-        if has_new_boot
-            && memory.is_some_and(|(wanted, done)| {
-                automatic::has_same_limits(wanted, done, self.settings)
-            })
-        {
-            due.push(Resource::Memory);
-        }
+        let due = automatic::due(&all.ranges, &recorded, self.settings);
         let mut due = BTreeMap::from_iter(due.into_iter().map(|resource| (resource, Vec::new())));
         for resource in advice.resources.iter().copied() {
-            let may_restore = self.settings.prepare && !self.preparation.is_declined(resource);
-            if let Some(done) = recorded.get(&resource).filter(|_| may_restore)
+            if let Some(done) = recorded.get(&resource)
+                && !self.preparation.is_declined(resource)
                 && let Some(repeated) = automatic::repeat(done, self.inputs.guest.at)
             {
                 due.entry(resource).or_insert(repeated);
             }
             // A larger node can allow more than the preparation has set.
             let size = size_of(&self.next, resource).map(|size| size.value());
-            let is_intact = reach::top(advice.growth_at_next_start, resource) > size
-                || lowered(resource).is_some();
+            let is_intact = reach::top(advice.growth_at_next_start, resource) > size;
             if due.contains_key(&resource) {
                 hindrances.push((resource, Hindrance::PreparationDue));
-            } else if self.settings.prepare && !is_intact {
+            } else if !is_intact {
                 hindrances.push((resource, Hindrance::PreparationReverted));
             }
         }
@@ -519,73 +444,7 @@ impl<F: SharedFiles> Adviser<'_, F> {
             .filter(|has| *has < guest.configured.memory)
             .and_then(|has| {
                 let change = Box::new(self.preparation.undo_dimms()?);
-                Some(Automatic::Correct(
-                    change,
-                    Some(Correction::DimmsUndone { has }),
-                ))
+                Some(Automatic::UndoDimms(change, DimmsUndone { has }))
             }))
-    }
-
-    /// Whether `edit` has lowered the balloon of a running guest that may need more.
-    fn squeezes(&self, edit: &SizeEdit) -> Result<bool, Refusal> {
-        match edit.lowered_to {
-            Some(size) => Ok(self.inputs.vm()?.runs() && !writing::need_fits(self.inputs, size)?),
-            None => Ok(false),
-        }
-    }
-
-    /// The change that gives an unmanaged VM its edited `cores`, if our `vcpus` would keep it from them.
-    fn give_edited_cores(&self) -> Option<Automatic> {
-        let edit = self
-            .preparation
-            .size_edit(Resource::Cpu)
-            .filter(|edit| edit.is_held_back)?;
-        let change = self.preparation.follow(&edit, &Advice::default(), true);
-        let (from, to) = (edit.from, edit.to);
-        Some(Automatic::Correct(
-            Box::new(change),
-            Some(Correction::Resized { from, to }),
-        ))
-    }
-
-    /// The first resource whose size an admin has edited, with the change that prepares the VM as if it had had that size before.
-    fn follow_edit(&self, limits: &UserLimits) -> Result<Option<(Resource, Automatic)>, Refusal> {
-        let own = self.settings.with_limits(limits);
-        for resource in Resource::ALL {
-            let is_followed = |edit: &SizeEdit| {
-                self.settings.prepare || resource == Resource::Cpu && edit.is_held_back
-            };
-            let Some(edit) = self.preparation.size_edit(resource).filter(is_followed) else {
-                continue;
-            };
-            let maximum = own.maximum(resource, &edit.before).map(Amount::value);
-            if edit.ceiling.is_some() && edit.ceiling == maximum {
-                let change = Box::new(self.preparation.accept_ceiling(&edit));
-                return Ok(Some((resource, Automatic::Correct(change, None))));
-            }
-            // The first preparation has settled that the guest is Linux.
-            let config = edit.config.as_linux();
-            let options = config.configured_options();
-            let plain = Adviser {
-                config: &config,
-                configured: &options,
-                is_for_next_start: true,
-                has_ceiling: edit.had_ceiling,
-                base: options,
-                next: options,
-                ..*self
-            };
-            let advised = plain.advise(limits, true, &[resource])?;
-            let fits = !self.squeezes(&edit)?;
-            let change = self.preparation.follow(&edit, &advised.found.advice, fits);
-            let change = Box::new(change.for_ranges(advised.ranges));
-            let (from, to) = (edit.from, edit.to);
-            let correction = Correction::Resized { from, to };
-            return Ok(Some((
-                resource,
-                Automatic::Correct(change, Some(correction)),
-            )));
-        }
-        Ok(None)
     }
 }

@@ -4,12 +4,10 @@
 //! configured size changes those that are percentages. It also prepares again when the VM has lost its range, unless the admin has
 //! declined it or a tool keeps taking it away.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use vm_autoscale_model::{
-    ConfiguredOptions, CpuMethod, LastBoot, MemoryMethod, Method, Moment, Resource, VmId,
-    VmSettings,
+    ConfiguredOptions, CpuMethod, MemoryMethod, Method, Moment, Resource, VmSettings,
 };
 use vm_autoscale_preparation::{PreparedRange, Ranges};
 use vm_autoscale_pve::Advice;
@@ -22,13 +20,11 @@ const MOST_REPEATS: usize = 3;
 const REPEATS_WITHIN: Duration = Duration::from_secs(24 * 3600);
 
 /// The record for following `advice` in a VM with the settings `own` and the options `next`. It `plugs` if it grows through virtio-mem.
-/// See [`PreparedRange::lowered`].
 pub(super) fn ranges(
     own: &VmSettings,
     next: &ConfiguredOptions,
     advice: &Advice,
     plugs: bool,
-    lowered: Option<BTreeMap<VmId, LastBoot>>,
 ) -> Ranges {
     let cpu = match own.cpu.method {
         CpuMethod::Off => None,
@@ -46,13 +42,11 @@ pub(super) fn ranges(
     let range = |method: Method| {
         let resource = method.resource();
         let grows = top(advice.growth, resource) > size_of(next, resource).map(|size| size.value());
-        let lowered = lowered.clone().filter(|_| resource == Resource::Memory);
         let range = PreparedRange {
             min: own.minimum(resource, next),
             max: own.maximum(resource, next),
             method,
-            was_blocked: !grows && lowered.is_none() && advice.obstacles.contains_key(&resource),
-            lowered,
+            was_blocked: !grows && advice.obstacles.contains_key(&resource),
             repeated: Vec::new(),
         };
         (resource, range)
@@ -73,10 +67,9 @@ pub(super) fn due(wanted: &Ranges, recorded: &Ranges, own: &VmSettings) -> Vec<R
     open.map(|(resource, _)| *resource).collect()
 }
 
-/// The value of [`PreparedRange::repeated`] if the agent restores the range that was `done` once more, `now`. `None` if it gives up. A
-/// memory ceiling is never restored, because it changes what `memory` means.
+/// The value of [`PreparedRange::repeated`] if the agent restores the range that was `done` once more, `now`. `None` if it gives up.
 pub(super) fn repeat(done: &PreparedRange, now: Moment) -> Option<Vec<Moment>> {
-    if done.method == Method::Balloon || done.repeated.len() >= MOST_REPEATS {
+    if done.repeated.len() >= MOST_REPEATS {
         return None;
     }
     let recent = done
@@ -88,11 +81,7 @@ pub(super) fn repeat(done: &PreparedRange, now: Moment) -> Option<Vec<Moment>> {
 }
 
 /// Whether the two records are for the same limits. That `auto` among the settings `own` has come to prefer virtio-mem is no new limit.
-pub(super) fn has_same_limits(
-    wanted: &PreparedRange,
-    done: &PreparedRange,
-    own: &VmSettings,
-) -> bool {
+fn has_same_limits(wanted: &PreparedRange, done: &PreparedRange, own: &VmSettings) -> bool {
     let is_new_default =
         own.memory.method == MemoryMethod::Auto && wanted.method.includes(done.method);
     (wanted.min, wanted.max) == (done.min, done.max)

@@ -1,11 +1,9 @@
 //! What a VM can take without asking must fit its node.
 //!
-//! A prepared VM boots with its whole ceiling, and touches a part of it or all before its balloon is in place. With `deflate-on-oom`, it can
+//! A VM with a memory ceiling boots with all of it, and touches a part of it or all before its balloon is in place. With `deflate-on-oom`, it can
 //! take all of the ceiling at any time. The agent can stop neither, so the ceiling itself must fit.
 
-use std::collections::BTreeMap;
-
-use vm_autoscale_model::{ConfiguredOptions, LastBoot, Mib, VmId};
+use vm_autoscale_model::{ConfiguredOptions, LastBoot, Mib};
 
 use crate::{Inputs, Refusal};
 
@@ -50,38 +48,11 @@ pub(crate) fn is_too_high<F>(
 }
 
 /// What the agent has seen of the last boot of the VM.
-pub(crate) fn last_boot<F>(inputs: &Inputs<'_, F>) -> Result<LastBoot, Refusal> {
+fn last_boot<F>(inputs: &Inputs<'_, F>) -> Result<LastBoot, Refusal> {
     let account = inputs.memory()?.as_ref();
     Ok(account
         .map(|account| account.last_boot(inputs.guest.vm))
         .unwrap_or_default())
-}
-
-/// The VMs of the node, this one included, whose ceilings count with more than a boot has touched; `None` if the node's memory is unknown.
-pub(crate) fn unmeasured_boots<F>(
-    inputs: &Inputs<'_, F>,
-) -> Result<Option<BTreeMap<VmId, LastBoot>>, Refusal> {
-    Ok(inputs.memory()?.as_ref().ok().map(|account| {
-        let mut boots = account.boots.clone();
-        boots.entry(inputs.guest.vm).or_default();
-        boots.retain(|_, boot| !matches!(boot, LastBoot::Measured { .. }));
-        boots
-    }))
-}
-
-/// Whether the agent has since seen one of the `unmeasured` VMs with a working driver, which can make room for a higher ceiling. Memory
-/// that is free for another reason does not count, because a VM that has left can come back.
-pub(crate) fn has_new_boot<F>(
-    inputs: &Inputs<'_, F>,
-    unmeasured: &BTreeMap<VmId, LastBoot>,
-) -> Result<bool, Refusal> {
-    let Ok(account) = inputs.memory()? else {
-        return Ok(false);
-    };
-    let is_new = |(vm, then): (&VmId, &LastBoot)| {
-        account.last_boot(*vm).has_driver() && account.last_boot(*vm) != *then
-    };
-    Ok(account.just_stopped == Mib::ZERO && unmeasured.iter().any(is_new))
 }
 
 /// The reason why the balloon cannot be relied on to hold the VM below a ceiling, if there is one.

@@ -1,9 +1,9 @@
 //! All that a plan can depend on.
 
-use vm_autoscale_cluster::OwnedConfig;
-use vm_autoscale_model::{Candidate, MemoryAccount, Settings};
+use vm_autoscale_cluster::{OwnedConfig, SharedFiles};
+use vm_autoscale_model::{Candidate, MemoryAccount, Resource, Selection, Settings};
 use vm_autoscale_observe::{ContainerReadings, VmReadings};
-use vm_autoscale_preparation::Circumstances;
+use vm_autoscale_preparation::{Circumstances, OldCores};
 use vm_autoscale_pve::start_rules::ANY_NODE;
 use vm_autoscale_pve::{Datacenter, StartNode, StartNodes};
 
@@ -79,6 +79,7 @@ impl<F> Inputs<'_, F> {
             node: self.here(),
             runs: true,
             doubts_dimms: false,
+            old_cores: OldCores::default(),
         }
     }
 
@@ -91,6 +92,28 @@ impl<F> Inputs<'_, F> {
     pub(crate) fn exclusion(&self) -> Result<Option<String>, Refusal> {
         let why = self.settings.exclusion(&self.candidate()?);
         Ok(why.map(|why| format!("it is excluded: {why}")))
+    }
+}
+
+impl<F: SharedFiles> Inputs<'_, F> {
+    /// What becomes of `cores` that an earlier version has overwritten. Unknown pools must not stop the other repairs.
+    pub(crate) fn old_cores(&self) -> Result<OldCores, Refusal> {
+        let Ok(candidate) = self.candidate() else {
+            return Ok(OldCores::Keep);
+        };
+        if self.settings.exclusion(&candidate).is_some() {
+            return Ok(OldCores::Undo);
+        }
+        let Selection::Managed(own) = self.settings.selection(&candidate) else {
+            return Ok(OldCores::Convert);
+        };
+        let own = self.guest.with_limits(self.files, &own)?;
+        let has_maximum = own.maximum(Resource::Cpu, &self.guest.configured).is_some();
+        Ok(if has_maximum {
+            OldCores::Convert
+        } else {
+            OldCores::Keep
+        })
     }
 }
 

@@ -1,18 +1,17 @@
 //! Makes the settings that a VM needs to reach its limits while it runs, and takes them back.
 
 use crate::assessment::{Advised, Assessment, Automatic, Due};
-use vm_autoscale_cluster::SharedFiles;
+use vm_autoscale_cluster::{OwnedConfig, SharedFiles};
 use vm_autoscale_model::present::{ADD_UDEV_RULE, CPU_LIMIT_COSTS, cpu_limit_offer};
 use vm_autoscale_model::{
-    AdminLimits, Correction, CpuMethod, DeflateOnOom, GrowthRange, GuestKind, Prepared, Resource,
-    Start, VirtioMemChange, VmId, VmSettings,
+    AdminLimits, CpuMethod, DeflateOnOom, DimmsUndone, GrowthRange, GuestKind, Prepared, Start,
+    VirtioMemChange, VmId, VmSettings,
 };
-use vm_autoscale_preparation::{Change, Repair};
+use vm_autoscale_preparation::Change;
 use vm_autoscale_pve::advice::{DeviceChange, deflation, terraform};
 use vm_autoscale_pve::guest_agent::has_guest_agent;
 use vm_autoscale_pve::{Advice, Hotplug, VmConfig, read_notes, set_command};
 
-use crate::rightsize::IF_A_VM_RESTARTS;
 use crate::{FileEdit, GuestCommand, Inputs, Plan, Refusal, Step, StepResult, ceiling, writing};
 
 /// What the caller asks of `prepare`.
@@ -61,10 +60,8 @@ pub struct Prepare {
     /// Whether the guest may not bring its DIMMs online at boot.
     doubts_dimms: bool,
     phase: Phase,
-    /// The number of changes before the command's own work.
-    corrected: usize,
-    /// What the command has corrected before its own work.
-    pub corrections: Vec<Correction>,
+    /// Whether the agent has taken memory hotplug back.
+    pub dimms_undone: Option<DimmsUndone>,
     /// The answer.
     pub prepared: Prepared,
 }
@@ -79,10 +76,12 @@ impl GuestCommand for Prepare {
         if self.due.is_some() && guest.config.is_hibernated() {
             return Ok(Plan::last([Step::Edit(FileEdit::Withhold)]));
         }
-        let is_withheld = || guest.known_preparation(inputs.files).is_withheld();
+        // An excluded VM that has our words must still start.
+        let is_repair = self.phase == Phase::Repair
+            && (self.due.is_some() || guest.known_preparation(inputs.files).is_withheld());
         if matches!(self.phase, Phase::Show | Phase::Repair | Phase::Change)
+            && !is_repair
             && let Some(why) = inputs.exclusion()?
-            && !is_withheld()
         {
             if self.due.is_some() {
                 return Ok(Plan::last([]));
@@ -128,39 +127,29 @@ impl Prepare {
     fn change(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
         let mut assessment = Assessment::new(inputs, self.order)?;
         let automatic = assessment.automatic.take();
-        match automatic.filter(|_| self.phase == Phase::Change) {
-            Some(Automatic::Correct(change, correction))
-                if self.corrected <= Resource::ALL.len()
-                    && (self.due.is_some()
-                        || !correction.as_ref().is_some_and(Correction::is_undo)) =>
-            {
+        match (self.due, automatic) {
+            (None, _) => {}
+            (Some(_), Some(Automatic::UndoDimms(change, undone))) => {
                 let plan = writing::write(inputs, *change)?;
-                self.corrections.extend(correction);
-                self.corrected += 1;
-                return Ok(plan);
+                self.dimms_undone = Some(undone);
+                return Ok(Plan {
+                    is_last: true,
+                    ..plan
+                });
             }
-            _ if self.due.is_none() => {}
-            // After a correction, the VM may still be booting.
-            Some(Automatic::Prepare(advised))
-                if self.due == Some(Due::Preparation) && self.corrected == 0 =>
-            {
-                assessment.advised = *advised;
+            (Some(Due::Preparation), Some(Automatic::Prepare(advised))) => {
+                assessment.advised = *advised
             }
             _ => return Ok(Plan::last([])),
         }
         let ranges = std::mem::take(&mut assessment.advised.ranges);
         let for_clones = assessment.for_clones;
-        let (mut prepared, change) = advise(inputs, assessment, self.order)?;
-        let obstacle = balloon_obstacle(inputs, &change)?;
+        let (prepared, change) = advise(inputs, assessment, self.order)?;
         if self.phase == Phase::Show {
-            prepared.warnings.extend(obstacle);
             self.prepared = prepared;
             return Ok(Plan::last([]));
         }
-        if let Some(why) = obstacle {
-            return Err(Refusal::Conflict(why));
-        }
-        if change.virtio_mem.is_some() && !self.order.is_root {
+        if prepared.changes_args() && !self.order.is_root {
             return Err(Refusal::OnlyRoot);
         }
         // A stopped VM gets memory hotplug at once, so its file does not reveal that the guest has never booted with it.
@@ -196,14 +185,13 @@ impl Prepare {
             order,
             due: None,
             doubts_dimms: false,
-            corrected: 0,
-            corrections: Vec::new(),
+            dimms_undone: None,
             phase: if is_preview {
                 Phase::Show
             } else {
                 Phase::Repair
             },
-            prepared: unchanged(order.vm, &VmConfig::default()),
+            prepared: no_answer(order.vm),
         }
     }
 }
@@ -230,7 +218,7 @@ fn advise(
             growth,
             reach,
             terraform: terraform::lines(config, &notes),
-            ..unchanged(vm, config)
+            ..unchanged(guest)
         };
         return Ok((prepared, Change::default()));
     }
@@ -244,7 +232,9 @@ fn advise(
     let change = preparation.prepare(&advice, deflate_on_oom == DeflateOnOom::Added);
     // A size that the agent has set can stay in the file. Then only the baseline gets the new value.
     let values = change.differences(&guest.lines);
-    (advice.lines).retain(|line| values.contains_key(&line.setting.option));
+    advice
+        .lines
+        .retain(|line| values.contains_key(line.setting.target().0));
     let set = advice.settings();
 
     let mut prepared = Prepared {
@@ -260,10 +250,8 @@ fn advise(
             .sentences(vm),
         start: advice.start,
         growth,
-        notes: cpu_notes(vm, &own, &next)
-            .into_iter()
-            .chain(numa_note(&next))
-            .collect(),
+        notes: cpu_notes(vm, &own, &next),
+        vcpu_slots: advice.vcpu_slots.map(|slots| slots.count()),
         reach,
         deflate_on_oom,
         virtio_mem: advice.virtio_mem.map(|change| match change {
@@ -271,44 +259,16 @@ fn advise(
             DeviceChange::Remove => VirtioMemChange::Removed,
         }),
         terraform: terraform::lines(&next, &notes),
-        ..unchanged(vm, config)
+        ..unchanged(guest)
     };
     prepared.reach.needs_prepare = prepared.has_changes();
     Ok((prepared, change))
-}
-
-/// The reason why the running VM must not get the memory that `change` gives it at once, by ending its auto-ballooning.
-fn balloon_obstacle<F>(inputs: &Inputs<'_, F>, change: &Change) -> Result<Option<String>, Refusal> {
-    let Some(size) = change.balloon else {
-        return Ok(None);
-    };
-    if !inputs.vm()?.runs() {
-        return Ok(None);
-    }
-    let vm = inputs.guest.vm;
-    let why = match inputs.memory()? {
-        Ok(account) => {
-            let remedy = if account.depends_on_restarts(vm, size) {
-                IF_A_VM_RESTARTS
-            } else {
-                "; free memory on the node first"
-            };
-            (account.lacks_for(vm, size)).map(|lacks| format!("the node lacks {lacks}{remedy}"))
-        }
-        Err(why) => Some(format!(
-            "the node's memory is unknown ({why}); stop the VM first"
-        )),
-    };
-    Ok(why.map(|why| {
-        format!("VM {vm} cannot be prepared now: that would set its balloon to {size} at once, and {why}")
-    }))
 }
 
 /// The command `prepare --undo`. It uses no settings, so it also works with a faulty configuration.
 #[derive(Debug, Clone)]
 pub struct UndoPrepare {
     is_root: bool,
-    has_repaired: bool,
     /// The answer.
     pub prepared: Prepared,
 }
@@ -318,8 +278,7 @@ impl UndoPrepare {
     pub fn new(vm: VmId, is_root: bool) -> Self {
         Self {
             is_root,
-            has_repaired: false,
-            prepared: unchanged(vm, &VmConfig::default()),
+            prepared: no_answer(vm),
         }
     }
 }
@@ -332,13 +291,6 @@ impl GuestCommand for UndoPrepare {
             let options = preparation.undo().1.restored;
             if !self.is_root && options.iter().any(|option| option == "args") {
                 return Err(Refusal::OnlyRoot);
-            }
-            // The VM keeps its ceiling until its power cycle, so it still needs `shares: 0`. The agent repairs only managed VMs.
-            let (found, _) = preparation.next_start(inputs.circumstances());
-            if !self.has_repaired && found.repairs.contains(&Repair::Shares) {
-                let plan = writing::repair(inputs, false, false)?;
-                self.has_repaired = true;
-                return Ok(plan);
             }
             return Ok(Plan::of([Step::Edit(FileEdit::UndoPreparation)]));
         }
@@ -357,7 +309,7 @@ impl GuestCommand for UndoPrepare {
             done,
             warnings: Vec::from_iter(warning),
             undone: Some(undone),
-            ..unchanged(vm, &guest.config)
+            ..unchanged(guest)
         };
         Ok(Plan::last([]))
     }
@@ -367,10 +319,19 @@ impl GuestCommand for UndoPrepare {
     }
 }
 
-fn unchanged(vmid: VmId, config: &VmConfig) -> Prepared {
+/// The answer for a `guest` in which nothing changes.
+fn unchanged(guest: &OwnedConfig) -> Prepared {
+    Prepared {
+        kind: guest.config.kind(),
+        pending: guest.config.pending_changes(&guest.configured),
+        ..no_answer(guest.vm)
+    }
+}
+
+fn no_answer(vmid: VmId) -> Prepared {
     Prepared {
         vmid,
-        kind: config.kind(),
+        kind: GuestKind::default(),
         set: Vec::new(),
         reasons: Vec::new(),
         not_advised: Vec::new(),
@@ -381,11 +342,12 @@ fn unchanged(vmid: VmId, config: &VmConfig) -> Prepared {
         start: Start::Starts,
         command: None,
         done: false,
-        pending: config.pending.clone(),
+        pending: Vec::new(),
         growth: GrowthRange::default(),
         reach: Default::default(),
         deflate_on_oom: DeflateOnOom::Unavailable,
         virtio_mem: None,
+        vcpu_slots: None,
         terraform: Default::default(),
         undone: None,
     }
@@ -393,7 +355,7 @@ fn unchanged(vmid: VmId, config: &VmConfig) -> Prepared {
 
 /// Says how the VM `vm` comes to use added CPU once it has the `prepared` configuration.
 fn cpu_notes(vm: VmId, own: &VmSettings, prepared: &VmConfig) -> Vec<String> {
-    let plugs = prepared.hotplug.contains(&Hotplug::Cpu) && !prepared.is_windows();
+    let plugs = prepared.has_vcpu_hotplug() && !prepared.is_windows();
     match own.cpu.method {
         CpuMethod::Cpulimit => vec![format!("With a CPU limit, {CPU_LIMIT_COSTS}.")],
         CpuMethod::Off => Vec::new(),
@@ -413,19 +375,6 @@ fn cpu_notes(vm: VmId, own: &VmSettings, prepared: &VmConfig) -> Vec<String> {
     }
 }
 
-/// The cost of a `prepared` configuration with a NUMA node that has no vCPU. Proxmox VE makes each socket a NUMA node with an equal part of
-/// the memory (QemuServer/Memory.pm: config), and fills the first socket with vCPUs first.
-fn numa_note(prepared: &VmConfig) -> Option<String> {
-    let (sockets, plugged) = (prepared.sockets, prepared.plugged_vcpus());
-    let empty = sockets.saturating_sub(plugged.div_ceil(prepared.cores.max(1)));
-    (prepared.numa && !prepared.has_custom_numa() && empty > 0).then(|| {
-        format!(
-            "With {plugged} vCPUs, {empty} of the VM's {sockets} NUMA nodes will have memory but no vCPU, which can slow the guest down. \
-             One socket or `cpu.method: cpulimit` avoids that."
-        )
-    })
-}
-
 /// Adds `deflate-on-oom` to the configuration `next` if it `is_wanted`, or the reason against it to `advice`. The
 /// ceiling `is_too_high` if the node cannot hold all of it.
 fn offer_deflation(
@@ -434,7 +383,7 @@ fn offer_deflation(
     is_wanted: bool,
     is_too_high: bool,
 ) -> DeflateOnOom {
-    let lacks_memory = is_too_high.then(|| format!("the VM could then take its whole ceiling of {}, which the node does not have beside its other guests; undo the preparation, and prepare it again with --deflate-on-oom for a lower ceiling", next.memory));
+    let lacks_memory = is_too_high.then(|| format!("the VM could then take its whole ceiling of {}, which the node does not have beside its other guests; lower `memory` first", next.memory));
     match deflation::obstacle(next).or(lacks_memory) {
         _ if next.deflate_on_oom == Some(true) => DeflateOnOom::Present,
         _ if matches!(advice.start, Start::Refused | Start::Unknown) => DeflateOnOom::Unavailable,

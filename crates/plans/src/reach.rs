@@ -166,7 +166,7 @@ impl Guest<'_> {
             // Proxmox VE refuses values that do not fit the pending ones.
             let cap = match method {
                 Method::Vcpus | Method::Cores if self.has_fixed_cpu_limit() => size,
-                Method::Vcpus => config.useful_vcpus().min(config.next().max_vcpus()).into(),
+                Method::Vcpus => config.useful_vcpus().min(config.next().most_vcpus()).into(),
                 Method::Balloon => config.next().memory.as_f64(),
                 Method::VirtioMem if self.has_failed_plug => size,
                 _ => f64::INFINITY,
@@ -334,8 +334,8 @@ impl Guest<'_> {
         self.found.kind == GuestKind::Qemu
             && match resource {
                 Resource::Cpu => {
-                    adds(Hotplug::Cpu)
-                        || next.max_vcpus() > now.max_vcpus()
+                    next.has_vcpu_hotplug() && !now.has_vcpu_hotplug()
+                        || next.most_vcpus() > now.most_vcpus()
                         || next.plugged_vcpus() > now.plugged_vcpus()
                 }
                 Resource::Memory => {

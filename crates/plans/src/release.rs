@@ -179,6 +179,8 @@ impl Release {
         let stays_grown = warnings
             .iter()
             .any(|warning| matches!(warning, ReleaseWarning::BalloonNeeded { .. }));
+        let plugs = guest.baseline.is_some() && readings.runs() && config.is_plugged_by_agent();
+        commands.retain(|command| !plugs || command.options() != [SizeOption::Vcpus.name()]);
         let options = commands.iter().flat_map(SetCommand::options);
         let options = Vec::from_iter(options.map(str::to_owned));
 
@@ -190,6 +192,11 @@ impl Release {
 
         self.released.warn(warnings);
         let mut plan = Plan::of([Step::Restore(commands)]);
+        if plugs {
+            plan.steps.push(Step::RestoreVcpus(
+                configured.vcpus.unwrap_or(configured.max_vcpus),
+            ));
+        }
         // A VM that needs its memory keeps it until its next power cycle, which must end that.
         // The active `balloon` is restored even if the preparation has a pending one. Otherwise, the value that the agent has set would
         // count as configured after the release. Restoring drops the pending value, and `clean_up` writes it again.
@@ -321,10 +328,7 @@ impl Release {
             repair => repair?,
         };
         let has_repairs = !repair.steps.is_empty();
-        let mut plan = Plan {
-            commits: repair.commits,
-            ..Plan::last(self.released.listed.then_some(Step::MarkReleased))
-        };
+        let mut plan = Plan::last(self.released.listed.then_some(Step::MarkReleased));
         let optional = |step: Step| Step::Optional(Box::new(step), "the next start is not checked");
         plan.steps.extend(repair.steps.into_iter().map(optional));
         plan.steps.push(Step::Forget(self.by.clone()));

@@ -23,8 +23,7 @@ const LOWER_LIMIT: &str = "a lower limit frees no memory on the node; it can mak
     Node.js too small a heap";
 
 /// The last words of a refusal if the memory would be enough without the VMs that have just stopped.
-pub(crate) const IF_A_VM_RESTARTS: &str =
-    " if a VM that has just stopped starts again; try again in a minute";
+const IF_A_VM_RESTARTS: &str = " if a VM that has just stopped starts again; try again in a minute";
 
 /// The plans for one resource, in their order.
 #[derive(Debug, Clone, Copy)]
@@ -134,7 +133,6 @@ impl Rightsize {
         let limits = fixed_limits(inputs, resource)?;
         let mut bounds = ResizeLimits {
             places: inputs.places()?.clone(),
-            keeps_ceiling: limits[1].is_some(),
             may_raise: true,
         };
         let preparation = guest.preparation(inputs.files)?;
@@ -230,8 +228,7 @@ fn lack_of_memory<F>(
     let (Amount::Memory(to), vm) = (plan.to, inputs.guest.vm) else {
         return Ok(None);
     };
-    let dimms = (!plan.change.live.is_empty()).then_some(to);
-    let at_once = plan.change.balloon.or(dimms).filter(|_| is_running_vm);
+    let at_once = (is_running_vm && !plan.change.live.is_empty()).then_some(to);
     let more = to.saturating_sub(inputs.guest.configured.most_memory());
     if more == Mib::ZERO && at_once.is_none() {
         return Ok(None);

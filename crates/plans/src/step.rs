@@ -3,8 +3,7 @@
 use vm_autoscale_cluster::restore::SetCommand;
 use vm_autoscale_cluster::{Denied, OwnedConfig, SharedFiles};
 use vm_autoscale_model::{Actor, Mib, OutcomeCause, ReleaseWarning, Setting, Undone};
-use vm_autoscale_preparation::{Change, Repair};
-use vm_autoscale_pve::StartNode;
+use vm_autoscale_preparation::{Change, Circumstances, Repair};
 
 /// One action on a guest.
 #[derive(Debug, Clone)]
@@ -15,6 +14,8 @@ pub enum Step {
     PlugDimms(SetCommand),
     /// Run these commands, which restore configured values. A value that Proxmox VE refuses is only a warning.
     Restore(Vec<SetCommand>),
+    /// Give the running VM this many vCPUs through QEMU's monitor. If the guest keeps more, that is only a warning.
+    RestoreVcpus(u32),
     /// Give the running VM at least this memory through QEMU's monitor.
     RaiseBalloon(Mib),
     /// Give the running VM at most this memory through QEMU's monitor.
@@ -89,9 +90,8 @@ pub enum FileEdit {
     },
     /// See [`OwnedConfig::repair`].
     Repair {
-        node: StartNode,
-        /// Whether the guest may not bring its DIMMs online at boot.
-        doubts_dimms: bool,
+        /// Whether the VM runs is found out under its lock.
+        circumstances: Circumstances,
         /// The setting `record_in_notes`.
         in_notes: bool,
     },
@@ -126,11 +126,17 @@ impl FileEdit {
             }
             Self::Write { change, in_notes } => present.write(files, change, runs, *in_notes)?,
             Self::Repair {
-                node,
-                doubts_dimms,
+                circumstances,
                 in_notes,
             } => {
-                result.repairs = present.repair(files, runs, *node, *doubts_dimms, *in_notes)?;
+                result.repairs = present.repair(
+                    files,
+                    Circumstances {
+                        runs,
+                        ..*circumstances
+                    },
+                    *in_notes,
+                )?;
             }
             Self::Withhold => present.withhold(files)?,
             Self::InheritLimits => present.inherit_limits(files)?,

@@ -3,7 +3,7 @@
 #[path = "../../../tests/models/files_in_memory.rs"]
 mod files;
 
-mod corrections;
+mod conversion;
 mod dimms;
 mod floors;
 mod orders;
@@ -30,8 +30,8 @@ use vm_autoscale_pve::{Datacenter, StartNode, StartNodes};
 use super::*;
 
 const PLAIN: &str = "cores: 2\nmemory: 8192\nostype: l26\ntags: autoscale\n";
-/// A prepared VM of 2 GiB, which can get 12 GiB while it runs.
-const PREPARED: &str = "balloon: 2048\ncores: 2\nmemory: 12288\nostype: l26\nshares: 0\n";
+/// A VM of 2 GiB, which can get 12 GiB while it runs.
+const CEILING: &str = "balloon: 2048\ncores: 2\nmemory: 12288\nostype: l26\nshares: 0\n";
 
 const RECORD: &str = "vm-autoscale/prepared/101.json";
 
@@ -180,20 +180,10 @@ impl Node {
 
     /// Runs `order`, and makes the steps that set memory. Returns the answer, and the memory that was committed.
     fn rightsize(&self, order: Resize, is_preview: bool) -> (SizesSet, Option<Mib>) {
-        let (mut command, mut commits) = (Rightsize::new(vm(), [order], is_preview), None);
-        loop {
-            let (guest, plan) = (self.guest(), self.plan(&mut command).unwrap());
-            assert!(!is_preview || plan.steps.is_empty());
-            commits = commits.or(plan.commits);
-            for step in plan.steps {
-                if let Step::Edit(edit) = step {
-                    edit.apply(&self.files, &guest, &guest, true).unwrap();
-                }
-            }
-            if plan.is_last {
-                return (command.set, commits);
-            }
-        }
+        let before = self.files.version.get();
+        let (command, commits) = self.run(Rightsize::new(vm(), [order], is_preview));
+        assert!(!is_preview || self.files.version.get() == before);
+        (command.set, commits)
     }
 }
 
@@ -252,7 +242,7 @@ fn only_an_admins_release_gets_the_memory_of_a_vm_that_has_just_stopped() {
 fn a_release_counts_a_balloon_with_its_target_and_stops_it_at_the_configured_size() {
     // The guest has 2 GiB, on the way from its ceiling to the agent's target.
     let node = |free, target| {
-        let config = PREPARED.replace("2048", "1536");
+        let config = CEILING.replace("2048", "1536");
         let mut node = Node::with(&config).free(free).answering(Mib(12288));
         node.account().shrinking.insert(vm(), Mib(target));
         node
@@ -345,13 +335,13 @@ fn a_release_restores_the_sizes_before_it_removes_its_tag_and_leaves_other_tags_
 #[test]
 fn rightsize_raises_a_running_vm_only_into_free_memory_and_its_preview_agrees() {
     for is_preview in [true, false] {
-        let full = Node::with(PREPARED).free(1024.0);
+        let full = Node::with(CEILING).free(1024.0);
         let (set, commits) = full.rightsize(to_gib(10), is_preview);
         assert_eq!(set.left_out[0].why, "the node lacks 7 GiB for 10 GiB");
         assert_eq!((set.memory, commits), (None, None));
-        assert_eq!(full.guest().text, PREPARED);
+        assert_eq!(full.guest().text, CEILING);
 
-        let free = Node::with(PREPARED).free(8192.0);
+        let free = Node::with(CEILING).free(8192.0);
         let (set, commits) = free.rightsize(to_gib(10), is_preview);
         assert!(set.memory.is_some_and(|change| !change.pending), "{set:?}");
         assert_eq!(commits, (!is_preview).then_some(Mib::gib(10)));
@@ -360,7 +350,7 @@ fn rightsize_raises_a_running_vm_only_into_free_memory_and_its_preview_agrees() 
 
 #[test]
 fn rightsize_leaves_the_memory_of_a_vm_that_has_just_stopped() {
-    let mut node = Node::with(PREPARED).free(8192.0);
+    let mut node = Node::with(CEILING).free(8192.0);
     node.account().just_stopped = Mib(4096);
     let (set, commits) = node.rightsize(to_gib(10), false);
     let why = "the node lacks 4 GiB for 10 GiB if a VM that has just stopped starts again";
@@ -368,7 +358,7 @@ fn rightsize_leaves_the_memory_of_a_vm_that_has_just_stopped() {
     assert_eq!((set.memory, commits), (None, None));
 
     // Waiting does not help a size that lacks more than that VM's memory.
-    let mut node = Node::with(PREPARED).free(7168.0);
+    let mut node = Node::with(CEILING).free(7168.0);
     node.account().just_stopped = Mib(4096);
     let (set, _) = node.rightsize(to_gib(10), false);
     assert_eq!(set.left_out[0].why, "the node lacks 5 GiB for 10 GiB");
@@ -383,7 +373,7 @@ fn a_smaller_size_needs_no_account() {
 #[test]
 fn an_undo_for_which_the_node_lacks_memory_waits_for_the_power_cycle() {
     for (free, is_pending) in [(4096.0, false), (4000.0, true)] {
-        let node = Node::with(&PREPARED.replace("2048", "8192"));
+        let node = Node::with(&CEILING.replace("2048", "8192"));
         node.rightsize(to_gib(4), false);
         // The power cycle.
         node.set("balloon", "4096");
@@ -396,7 +386,7 @@ fn an_undo_for_which_the_node_lacks_memory_waits_for_the_power_cycle() {
 
 #[test]
 fn prepare_writes_what_its_preview_shows() {
-    let node = Node::with(PLAIN).free(0.0);
+    let node = Node::with_range(&format!("balloon: 0\nhotplug: cpu\n{PLAIN}"));
     let order = PrepareOrder {
         only_needed: false,
         ..PrepareOrder::for_limits(vm())
@@ -407,12 +397,16 @@ fn prepare_writes_what_its_preview_shows() {
 
     node.run(Prepare::new(order, false));
     let lines = node.guest().lines;
+    assert_eq!(preview.prepared.set.len(), 2);
     for setting in preview.prepared.set {
-        assert_eq!(
-            lines.at_next_start(&setting.option),
-            Some(setting.value.as_str())
-        );
+        let (option, value) = setting.target();
+        assert_eq!(lines.at_next_start(option), value);
     }
+    let slots = node.guest().config.next().vcpu_slots;
+    assert_eq!(
+        slots.map(|slots| slots.count()),
+        preview.prepared.vcpu_slots
+    );
 }
 
 #[test]
@@ -430,54 +424,4 @@ fn prepare_sets_nothing_if_an_admin_changes_the_cores_meanwhile() {
         .unwrap_err();
     assert!(refusal.to_string().contains("run the command again"));
     assert_eq!((node.guest().text, node.record()), (edited.text, None));
-}
-
-#[test]
-fn prepare_ends_auto_ballooning_only_if_the_node_has_the_memory() {
-    let commits = |free, just_stopped| {
-        let mut node = Node::with(&format!("balloon: 2048\n{PLAIN}"))
-            .free(free)
-            .with_method(MemoryMethod::Balloon)
-            .answering(Mib(8192));
-        node.account().just_stopped = Mib(just_stopped);
-        let mut command = prepare_for_12_gib();
-        node.plan(&mut command).unwrap();
-        node.plan(&mut command).map(|plan| plan.commits)
-    };
-    for (free, just_stopped, remedy) in [
-        (1024.0, 0, "free memory on the node first"),
-        (1024.0, 512, "free memory on the node first"),
-        (8192.0, 4096, "try again in a minute"),
-    ] {
-        let refused = commits(free, just_stopped);
-        assert!(
-            matches!(&refused, Err(Refusal::Conflict(why)) if why.contains("the node lacks") && why.ends_with(remedy)),
-            "{refused:?}"
-        );
-    }
-    assert_eq!(commits(8192.0, 0), Ok(Some(Mib(8192))));
-}
-
-#[test]
-fn prepare_moves_no_balloon_that_the_agent_has_set() {
-    let mut shrinking = Node::with(PLAIN).free(0.0).answering(Mib(8192));
-    shrinking.account().shrinking.insert(vm(), Mib(1536));
-    let undone = Node::reduced(&PREPARED.replace("2048", "8192"))
-        .free(0.0)
-        .answering(Mib(12288));
-    let mut lines = undone.guest().lines;
-    for (name, value) in [
-        ("memory", Some("8192")),
-        ("balloon", None),
-        ("shares", None),
-    ] {
-        lines.set_pending(name, value);
-    }
-    undone.put(&lines.text());
-    for node in [shrinking, undone] {
-        let had = node.guest().config.memory_given();
-        let (command, raised) = node.run(prepare_for_12_gib());
-        assert!(command.prepared.done && raised.is_none());
-        assert_eq!(node.guest().config.memory_given(), had);
-    }
 }

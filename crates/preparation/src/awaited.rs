@@ -11,11 +11,11 @@ use vm_autoscale_model::Resource;
 use vm_autoscale_pve::VmConfig;
 use vm_autoscale_pve::config_file::ConfigLines;
 
-/// The options that give a resource its range. The agent sets the other ones also while it scales.
+/// The options that give a resource its range.
 const fn options(resource: Resource) -> &'static [&'static str] {
     match resource {
-        Resource::Cpu => &["cores", "hotplug"],
-        Resource::Memory => &["args", "balloon", "memory", "numa", "hotplug"],
+        Resource::Cpu => &["args"],
+        Resource::Memory => &["args", "numa", "hotplug"],
     }
 }
 
@@ -61,10 +61,6 @@ impl Awaited {
         });
     }
 
-    pub(crate) fn forget(&mut self, name: &str) {
-        self.values.remove(name);
-    }
-
     /// Stores the values that a write has made pending, by changing the lines `before` to those `after`, which have this `config`.
     pub(crate) fn record_write(
         &mut self,
@@ -100,12 +96,13 @@ fn is_pending(name: &str, lines: &ConfigLines) -> bool {
 }
 
 impl Preparation<'_> {
-    /// Whether the admin has taken the preparation of `resource` back, by an undo or by Revert.
+    /// Whether the admin has taken the preparation of `resource` back, by an undo, by Revert, or with CPU hotplug.
     pub fn is_declined(&self, resource: Resource) -> bool {
         let mut awaited = self.record.awaited.clone();
         awaited.settle(self.file.config, self.file.lines);
         let is_dropped =
             |name: &&str| awaited.values.contains_key(*name) && !is_pending(name, self.file.lines);
-        self.record.is_undone || options(resource).iter().any(is_dropped)
+        let has_own_hotplug = resource == Resource::Cpu && self.record.has_own_cpu_hotplug;
+        self.record.is_undone || has_own_hotplug || options(resource).iter().any(is_dropped)
     }
 }

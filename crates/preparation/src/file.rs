@@ -90,8 +90,6 @@ pub struct GuestFile<'a> {
     pub lines: &'a ConfigLines,
     /// The active options without the agent's scaling.
     pub configured: ConfiguredOptions,
-    /// The same according to the notes. Users with few permissions can write these, so they raise no size.
-    pub noted: ConfiguredOptions,
     /// The options whose pending values belong to a change of the agent that has not ended.
     pub unfinished: &'a [SizeOption],
 }
@@ -99,10 +97,6 @@ pub struct GuestFile<'a> {
 impl GuestFile<'_> {
     pub(crate) fn is_vm(&self) -> bool {
         self.config.kind() == GuestKind::Qemu
-    }
-
-    pub(crate) fn sockets(&self) -> u32 {
-        self.config.next().sockets
     }
 
     /// Whether the agent has set the active value of `option`.
@@ -125,13 +119,8 @@ impl GuestFile<'_> {
 
     /// The active values, with those of the agent.
     pub(crate) fn active(&self, resource: Resource) -> Values {
-        Self::active_in(self.lines, resource)
-    }
-
-    /// The active values in `lines`, which can be those of a snapshot.
-    pub(crate) fn active_in(lines: &ConfigLines, resource: Resource) -> Values {
         Self::values(resource, |option| {
-            lines.active(option.name()).map(str::to_owned)
+            self.lines.active(option.name()).map(str::to_owned)
         })
     }
 
@@ -144,15 +133,7 @@ impl GuestFile<'_> {
 
     /// The configured values of the running guest.
     pub(crate) fn running(&self, resource: Resource) -> Values {
-        self.active_as(resource, &self.configured)
-    }
-
-    /// The configured values of the running guest according to its notes.
-    pub(crate) fn noted(&self, resource: Resource) -> Values {
-        self.active_as(resource, &self.noted)
-    }
-
-    fn active_as(&self, resource: Resource, configured: &ConfiguredOptions) -> Values {
+        let configured = &self.configured;
         let active = self.config.configured_options();
         Self::values(resource, |option| {
             if active.get(option) == configured.get(option) {
@@ -170,9 +151,15 @@ impl GuestFile<'_> {
         overlay(&self.running(resource), &self.at_start(resource), &pending)
     }
 
-    /// The values in the snapshot that the guest was last rolled back to, or that was last taken of it.
-    pub(crate) fn in_parent(&self, resource: Resource) -> Option<Values> {
-        Some(Self::active_in(&self.lines.parent()?, resource))
+    /// The value of the option `name` at the next start, without the agent's scaling.
+    pub(crate) fn configured_at_start(&self, name: &str) -> Option<String> {
+        match option_named(name) {
+            Some(option) => self
+                .next(option.method().resource())
+                .remove(&option)
+                .flatten(),
+            None => self.lines.at_next_start(name).map(str::to_owned),
+        }
     }
 
     /// The configured options at the next start, with `values`.
@@ -195,13 +182,16 @@ impl GuestFile<'_> {
         options
     }
 
-    /// The configuration at the next start, with `values`.
+    /// The configuration at the next start, with `values`, and without our vCPU slots.
     pub(crate) fn with(&self, values: &Values) -> VmConfig {
         let mut lines = self.lines.clone();
         for (option, value) in values {
             lines.set_now(option.name(), value.as_deref());
         }
-        VmConfig::parse(&lines.text()).next().clone()
+        VmConfig {
+            vcpu_slots: None,
+            ..VmConfig::parse(&lines.text()).next().clone()
+        }
     }
 
     /// The size of the guest with `values`; `None` for a container with all CPUs of its node.
@@ -232,14 +222,5 @@ impl GuestFile<'_> {
     pub(crate) fn fits(&self, values: &Values) -> bool {
         let [_, holder, _] = options(resource_of(values));
         number(values, holder).is_none_or(|value| value as f64 <= self.ceiling(values))
-    }
-
-    /// `values` with a `vcpus` or `balloon` that is not above their ceiling.
-    pub(crate) fn fitted(&self, mut values: Values) -> Values {
-        if !self.fits(&values) {
-            let [_, holder, _] = options(resource_of(&values));
-            values.insert(holder, Some(self.ceiling(&values).to_string()));
-        }
-        values
     }
 }

@@ -1,16 +1,12 @@
 //! What `prepare` and `rightsize` have done to a guest, and how its options change next. The crate is pure.
 //!
-//! A preparation raises `cores` or `memory` to a *ceiling*, and lets a *holder* keep the VM at its size: `vcpus`, `cpulimit`, or
-//! `balloon` with `shares: 0`. Each set of values that this program writes is an *edition*, which also has the admin's plain values.
+//! A preparation adds words to `args`, and switches *features* such as `hotplug`. It replaces no size, so an edit of `cores`, `sockets`
+//! or `memory` needs no interpretation. A command and a repair both yield a [`Change`], which one writer applies.
 //!
-//! [`Preparation::new`] compares the file with these editions, and gives each resource one state. All questions are answered from
-//! that state. A command, an edit and a repair differ only in the edition that they want, and one writer turns the difference into
-//! a [`Change`].
+//! Only our record, our line in the notes and our words in `args` are evidence. A VM that merely has the values of a prepared one is
+//! plain, because a fleet from one template has many such likenesses.
 //!
-//! A virtio-mem device needs no edition, because it replaces no value of the admin.
-//!
-//! Only our record, our line in the notes and our device in `args` are evidence. A VM that merely has the values of a prepared one is plain, because a
-//! fleet from one template has many such likenesses.
+//! Up to version 0.8, a preparation overwrote `cores` or `memory`. [`overwritten`] converts such VMs.
 
 mod awaited;
 mod change;
@@ -19,101 +15,92 @@ mod file;
 mod line;
 mod migration;
 mod next_start;
+mod overwritten;
 mod record;
 mod resize;
 mod sizes;
-mod state;
+mod vcpus;
 mod withheld;
 
 use std::collections::BTreeMap;
 
 use line::Line;
-use record::{History, PreparedOption};
-use state::{Classified, Evidence, Source, State};
-use vm_autoscale_model::{AdminLimits, Identity, Resource, VmId};
+use record::PreparedOption;
+use vm_autoscale_model::{AdminLimits, Identity, Resource, SizeOption, VmId};
+use vm_autoscale_pve::OwnArgs;
 
-pub use change::{Applied, Change, Notes};
-pub use commands::SizeEdit;
+pub use change::{Applied, Change};
 pub use file::GuestFile;
 pub use line::place_of_line;
 pub use migration::migrate;
 pub use next_start::{Circumstances, Conflict, NextStart, Repair};
+pub use overwritten::OldCores;
 pub use record::{ForClones, PreparedRange, Record};
 pub use resize::{Resize, ResizeLimits, ResizeOutcome, ResizePlan};
 
 /// The limits for which each resource is prepared.
 pub type Ranges = BTreeMap<Resource, PreparedRange>;
 
-/// A guest with the state of each resource.
+/// A guest with its record.
 #[derive(Debug, Clone)]
 pub struct Preparation<'a> {
     file: GuestFile<'a>,
     /// The record as it is stored. It can belong to an earlier guest with this VMID.
     stored: Record,
-    /// The record of this guest, with histories from any source.
+    /// The record of this guest, from any source.
     record: Record,
     source: Source,
-    /// The template that the notes name.
-    template: Option<VmId>,
-    cpu: Classified,
-    memory: Classified,
+    line: Line,
+}
+
+/// Where the record of a guest comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Source {
+    Record,
+    /// The record of a change that was killed after it had written the file.
+    Intent,
+    /// The line in the notes of a copy.
+    Notes,
 }
 
 impl<'a> Preparation<'a> {
-    /// Classifies the guest with this `file`, for whose VMID this record is `stored`.
+    /// The guest with this `file`, for whose VMID this record is `stored`.
     pub fn new(file: GuestFile<'a>, stored: Record) -> Self {
         let line = Line::read(&file);
         let (record, source) = own_record(&file, &stored, &line);
-        let [cpu, memory] = Resource::ALL.map(|resource| {
-            let history = record.histories.get(&resource);
-            let evidence = Evidence {
-                file: &file,
-                record: &record,
-                source,
-                history: history.unwrap_or(&NO_HISTORY),
-                noted: line.editions.get(&resource).map_or(&[], Vec::as_slice),
-                resource,
-            };
-            evidence.classify()
-        });
         Self {
             file,
             stored,
             record,
             source,
-            template: line.template,
-            cpu,
-            memory,
+            line,
         }
     }
 
-    fn classified(&self, resource: Resource) -> &Classified {
-        match resource {
-            Resource::Cpu => &self.cpu,
-            Resource::Memory => &self.memory,
-        }
-    }
-
-    /// The history of `resource` before the file was compared with it.
-    fn stored_history(&self, resource: Resource) -> Option<&History> {
-        self.record.histories.get(&resource)
-    }
-
-    fn state(&self, resource: Resource) -> &State {
-        &self.classified(resource).state
+    /// Whether the VM has our devices or overwritten sizes at its next start.
+    fn has_range(&self) -> bool {
+        self.file.config.next().own_args() != OwnArgs::default()
+            || Resource::ALL
+                .iter()
+                .any(|resource| self.overwritten(*resource).is_some())
     }
 
     /// Whether an undo has been the last word, so that `hotplug` and `args` are the admin's whatever they contain.
     fn is_undone(&self) -> bool {
-        self.record.is_undone && !Resource::ALL.iter().any(|it| self.state(*it).is_prepared())
+        self.record.is_undone && !self.has_range()
     }
 
-    /// The options beside the sizes that have a value of `prepare` at the next start.
+    /// The options beside `args` that have a value of `prepare` at the next start.
     fn features(&self) -> impl Iterator<Item = (&String, &PreparedOption)> {
         self.record.options.iter().filter(|(name, option)| {
-            let value = self.file.lines.at_next_start(name);
-            value.is_some_and(|value| option.values.contains(value)) && !self.is_undone()
+            let value = self.file.configured_at_start(name);
+            value != option.before && option.has(value.as_deref()) && !self.is_undone()
         })
+    }
+
+    fn feature(&self, name: &str) -> Option<&PreparedOption> {
+        self.features()
+            .find_map(|(feature, option)| (feature == name).then_some(option))
     }
 
     /// Whether the VM has `deflate-on-oom` from `prepare` at its next start.
@@ -125,50 +112,39 @@ impl<'a> Preparation<'a> {
 
     /// Whether the guest has a value of `prepare` at its next start.
     pub fn is_prepared(&self) -> bool {
-        Resource::ALL.iter().any(|it| self.state(*it).is_prepared())
-            || self.features().next().is_some()
-            || self.has_virtio_mem()
-    }
-
-    /// Whether the VM has our virtio-mem device at its next start.
-    pub fn has_virtio_mem(&self) -> bool {
-        self.file.config.next().virtio_mem.is_some()
-    }
-
-    /// Whether `prepare` has given the VM a `memory` that only its balloon keeps from it at its next start.
-    pub fn has_memory_ceiling(&self) -> bool {
-        let edition = self.memory.state.edition();
-        let ceiling = self.file.ceiling(&edition.written);
-        self.file.held_at(&edition.written) < ceiling
-            && self.file.ceiling(&edition.plain) != ceiling
+        self.has_range() || self.features().next().is_some()
     }
 
     /// The options whose pending values this program has written.
     pub fn own_pending(&self) -> Vec<&str> {
-        self.record.own_pending(self.file.lines)
+        let mut names = self.record.own_pending(self.file.lines);
+        if self.restores_vcpus() && !names.contains(&"vcpus") {
+            names.push("vcpus");
+        }
+        names
     }
 
-    /// Those of them that `prepare`, `rightsize` or an undo has written, and not a repair.
-    pub fn pending_of_editions(&self) -> Vec<&str> {
-        self.record.pending_of_editions(self.file.lines)
+    /// Whether the configured `vcpus` of a VM with our slots are pending.
+    fn restores_vcpus(&self) -> bool {
+        let config = self.file.config;
+        config.is_plugged_by_agent()
+            && config.is_pending(SizeOption::Vcpus.name())
+            && config.next().vcpus == self.file.configured.vcpus
+    }
+
+    /// The options whose pending values are a new size of `rightsize` or of an undo.
+    pub fn pending_sizes(&self) -> Vec<&str> {
+        self.record.pending_sizes(self.file.lines)
     }
 
     /// Whether the pending value of the option `name` is one of this program.
     fn waits_for(&self, name: &str) -> bool {
-        let is_of_edition = |state: &State| {
-            let edition = state.edition();
-            let own = edition.differences(&edition.plain);
-            !matches!(state, State::Incomplete(_)) && own.iter().any(|it| it.name() == name)
-        };
-        self.file.config.is_pending(name)
+        let config = self.file.config;
+        let has_new_args = self.deflates() || config.own_args() != config.next().own_args();
+        config.is_pending(name)
             && (self.own_pending().contains(&name)
-                || Resource::ALL
-                    .iter()
-                    .any(|it| is_of_edition(self.state(*it)))
-                || self.features().any(|(feature, _)| feature == name)
-                || name == "args"
-                    && (self.deflates()
-                        || self.file.config.virtio_mem != self.file.config.next().virtio_mem))
+                || self.feature(name).is_some()
+                || name == "args" && has_new_args)
     }
 
     /// Whether a value of `prepare`, `rightsize`, an undo or a repair waits for a power cycle.
@@ -177,57 +153,39 @@ impl<'a> Preparation<'a> {
         pending.iter().any(|name| self.waits_for(name))
     }
 
-    /// The limits for which the VM was last prepared. After an undo, none counts as blocked or lowered, so that none is tried again.
+    /// The limits for which the VM was last prepared. After an undo, none counts as blocked, so that none is tried again.
     pub fn ranges(&self) -> Ranges {
         let mut ranges = self.record.ranges.clone();
-        for range in ranges.values_mut().filter(|_| self.record.is_undone) {
-            (range.was_blocked, range.lowered) = (false, None);
+        for range in ranges.values_mut() {
+            range.was_blocked &= !self.record.is_undone;
         }
         ranges
     }
 
     /// The template that a new clone names in its notes.
     pub fn template(&self) -> Option<VmId> {
-        self.template
-            .filter(|_| self.source == Source::Notes && !self.file.config.template)
+        let is_new_clone = self.source == Source::Notes && !self.file.config.template;
+        if is_new_clone {
+            self.line.template
+        } else {
+            None
+        }
     }
 
     /// The limits that a new clone gets from the record of its [template](Self::template). Users with few permissions can write notes,
     /// so the creation time, which only a copy shares, must confirm them.
     pub fn inherited(&self, template: &Record) -> Option<AdminLimits> {
         let created = self.file.config.created;
-        let limits = template.for_clones.map(|for_clones| for_clones.limits);
-        limits.filter(|_| created.is_some() && created == template.created)
-    }
-
-    /// Whether the guest has no evidence of a preparation, but all values of one in the record of an `other` VM that was created at
-    /// the same time. It can be the clone of a snapshot, which has no notes.
-    pub fn looks_like(&self, other: &Record) -> bool {
-        let (file, created) = (&self.file, self.file.config.created);
-        let is_like = |(resource, history): (&Resource, &History)| {
-            let mut editions = history.editions.iter();
-            self.classified(*resource).history.editions.is_empty()
-                && editions.any(|edition| {
-                    edition.has_ceiling(file)
-                        && file::are_same(&edition.written, &file.next(*resource))
-                })
-        };
-        created.is_some() && created == other.created && other.histories.iter().any(is_like)
+        let for_clones = template.for_clones?;
+        (created.is_some() && created == template.created).then_some(for_clones.limits)
     }
 }
-
-static NO_HISTORY: History = History {
-    editions: Vec::new(),
-    is_pending: false,
-    generation: None,
-    snapshots: Vec::new(),
-};
 
 fn is_of(record: &Record, file: &GuestFile<'_>) -> bool {
     Identity::new(&record.uuid, &record.uid).can_be(file.config.identity())
 }
 
-/// The record of the guest with this `file` and this `line`, and the source of its histories.
+/// The record of the guest with this `file` and this `line`, and its source.
 fn own_record(file: &GuestFile<'_>, stored: &Record, line: &Line) -> (Record, Source) {
     let mut record = if is_of(stored, file) {
         stored.clone()
@@ -236,22 +194,23 @@ fn own_record(file: &GuestFile<'_>, stored: &Record, line: &Line) -> (Record, So
     };
     let mut source = Source::Record;
     if let Some(intent) = record.intent.take()
-        && (intent.values.iter())
-            .all(|(name, value)| awaited::as_stored(name, file.lines.at_next_start(name)) == *value)
+        && intent.is_in(file)
     {
-        (record, source) = (intent.record, Source::Intent);
+        record = intent.record;
+        source = Source::Intent;
     }
-    let histories = &mut record.histories;
-    if histories.is_empty() && record.options.is_empty() && line.text().is_some() {
-        for (resource, editions) in &line.editions {
-            histories
-                .entry(*resource)
-                .or_insert_with(|| History::new(file))
-                .editions
-                .clone_from(editions);
-        }
+    if record.is_empty() && line.text().is_some() {
         record.options.clone_from(&line.features);
-        (record.deflate_on_oom, source) = (line.deflate_on_oom, Source::Notes);
+        record.deflate_on_oom = line.deflate_on_oom;
+        source = Source::Notes;
+    }
+    // A backup can be older than all that the record knows.
+    for layers in &line.overwritten {
+        if !record.overwritten.contains(layers)
+            && (source == Source::Notes || !record.is_compared_with(file))
+        {
+            record.overwritten.insert(0, layers.clone());
+        }
     }
     record.uuid.clone_from(&file.config.uuid);
     record.uid.clone_from(&file.config.uid);

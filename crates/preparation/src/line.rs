@@ -1,31 +1,28 @@
-//! The hidden line in the notes of a prepared VM, which its clones and backups carry. Without a record or this line, a VM is plain.
+//! The hidden line in the notes of a prepared VM, which its clones and backups carry. It has what our words in `args` do not say.
 //!
 //! ```text
-//! <!-- vm-autoscale prepared version=1; sockets=1 cores=2/4 vcpus=/2 cpulimit=/; hotplug=/network,disk,cpu,usb -->
+//! <!-- vm-autoscale prepared version=1; hotplug=/network,disk,memory,usb; numa=/1; template=9000 -->
 //! ```
 //!
-//! Each part is an edition or another option, with the plain value before each slash. A copy has no pending values, so the
-//! edition with which the VM runs comes before a pending one. The line has no colon, which would turn notes into a YAML mapping.
+//! The admin's value is before each slash. [Overwritten sizes](crate::overwritten) are a part such as `cores=2/4 vcpus=/2 cpulimit=/`.
+//! The line has no colon, which would turn notes into a YAML mapping.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::file::{GuestFile, Values, option_named, options, text};
-use crate::record::{Edition, PreparedOption};
+use crate::record::{Layers, PreparedOption};
 use vm_autoscale_model::{Resource, VmId};
 
 const BEGIN: &str = "<!-- vm-autoscale prepared ";
 const VERSION: &str = "version=1";
 const END: &str = " -->";
 const TEMPLATE: &str = "template=";
-const INTERIM: &str = "interim";
 const DEFLATES: &str = "deflate-on-oom";
-/// The options beside the sizes that `prepare` sets.
-const FEATURES: [&str; 2] = ["hotplug", "numa"];
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Line {
-    pub(crate) editions: BTreeMap<Resource, Vec<Edition>>,
+    pub(crate) overwritten: Vec<Layers>,
     pub(crate) features: BTreeMap<String, PreparedOption>,
     pub(crate) deflate_on_oom: bool,
     /// The VMID of a template whose record has limits for its clones.
@@ -78,17 +75,12 @@ impl Line {
                 .template
                 .or_else(|| part.strip_prefix(TEMPLATE)?.parse().ok());
             match pair(part) {
-                Some((name, [before, value])) if FEATURES.contains(&name) => {
-                    let values = value.into_iter().collect();
+                Some((name, [before, value])) if is_feature(name, before.as_deref()) => {
+                    let values = [value.unwrap_or_default()].into();
                     line.features
                         .insert(name.to_owned(), PreparedOption { before, values });
                 }
-                _ => {
-                    if let Some(edition) = edition(file, part) {
-                        let editions = line.editions.entry(edition.resource()).or_default();
-                        editions.push(edition);
-                    }
-                }
+                _ => line.overwritten.extend(overwritten(file, part)),
             }
         }
         line
@@ -97,14 +89,14 @@ impl Line {
     /// The text; `None` if nothing is prepared.
     pub(crate) fn text(&self) -> Option<String> {
         let mut parts = Vec::new();
-        for edition in self.editions.values().flatten() {
-            let mut words = vec![format!("sockets={}", edition.sockets)];
-            words.extend(options(edition.resource()).map(|option| {
-                let [plain, written] =
-                    [&edition.plain, &edition.written].map(|it| text(it, option));
-                word(option.name(), plain, written)
-            }));
-            words.extend(edition.is_interim.then(|| INTERIM.to_owned()));
+        for layers in &self.overwritten {
+            let words = options(layers.resource()).map(|option| {
+                word(
+                    option.name(),
+                    text(&layers.plain, option),
+                    text(&layers.written, option),
+                )
+            });
             parts.push(words.join(" "));
         }
         for (name, option) in &self.features {
@@ -121,19 +113,27 @@ impl Line {
     }
 }
 
-/// The edition in one `part` of the line. Users with few permissions can write notes, so its plain values count only if they are valid
-/// and give the VM no more than the written ones.
-fn edition(file: &GuestFile<'_>, part: &str) -> Option<Edition> {
-    let mut words = part.split(' ');
-    let sockets = words.next()?.strip_prefix("sockets=")?.parse().ok()?;
-    let (mut plain, mut written) = (Values::new(), Values::new());
-    for word in words.by_ref().take(3) {
-        let (name, [before, after]) = pair(word)?;
+/// Whether `prepare` can have changed the option `name` from the value `before`.
+fn is_feature(name: &str, before: Option<&str>) -> bool {
+    matches!(
+        (name, before),
+        ("hotplug" | "numa", _) | ("balloon", Some("0"))
+    )
+}
+
+/// The overwritten sizes in one `part` of the line. Users with few permissions can write notes, so the plain values count only if they
+/// are valid and give the VM no more than the written ones.
+fn overwritten(file: &GuestFile<'_>, part: &str) -> Option<Layers> {
+    let mut plain = Values::new();
+    let mut written = Values::new();
+    for (name, [before, after]) in part.split(' ').filter_map(pair) {
         plain.insert(option_named(name)?, before);
         written.insert(option_named(name)?, after);
     }
     let has_all = |resource| options(resource).iter().all(|it| plain.contains_key(it));
     let is_valid = Resource::ALL.into_iter().any(has_all)
+        && plain.len() == 3
+        && plain != written
         && [&plain, &written].iter().all(|values| {
             let lines = values.iter().filter_map(|(option, value)| {
                 Some(format!("{}: {}\n", option.name(), value.as_ref()?))
@@ -141,14 +141,7 @@ fn edition(file: &GuestFile<'_>, part: &str) -> Option<Edition> {
             let config = vm_autoscale_pve::VmConfig::parse(&String::from_iter(lines));
             config.problems.is_empty()
         })
-        && file.ceiling(&plain) <= file.ceiling(&written);
-    let mut edition = is_valid.then(|| Edition::new(file, plain, written))?;
-    if edition.resource() == Resource::Cpu && sockets != edition.sockets {
-        let held = file.held_at(&edition.written).min(edition.amount());
-        edition.size = Some(Resource::Cpu.amount(held));
-    } else if edition.amount() > file.held_at(&edition.written) {
-        return None;
-    }
-    (edition.sockets, edition.is_interim) = (sockets, words.next() == Some(INTERIM));
-    Some(edition)
+        && file.ceiling(&plain) <= file.ceiling(&written)
+        && file.held_at(&plain) <= file.held_at(&written);
+    is_valid.then_some(Layers { written, plain })
 }

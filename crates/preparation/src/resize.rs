@@ -1,13 +1,13 @@
-//! The editions that `rightsize` and its undo ask for. They keep the preparation, so the two undos work in either order.
+//! The changes that `rightsize` and its undo ask for. They keep the preparation, so the two undos work in either order.
 
 use crate::change::{Change, Timing};
-use crate::file::{Values, agree, options, overlay};
-use crate::record::{Edition, SizeChange};
+use crate::file::{Values, agree, options, overlay, with_settings};
+use crate::record::{Layers, SizeChange};
 use crate::{Preparation, is_of};
 use vm_autoscale_model::report::{Resized, Rightsized};
-use vm_autoscale_model::{Amount, Cores, GuestKind, Mib, Moment, Resource, SizeOption};
-use vm_autoscale_pve::advice::{advise, resize as rules};
-use vm_autoscale_pve::{Methods, StartNodes, TargetSize};
+use vm_autoscale_model::{Amount, GuestKind, Moment, Resource, SizeOption};
+use vm_autoscale_pve::StartNodes;
+use vm_autoscale_pve::advice::resize as rules;
 
 /// The requested change of one resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,8 +31,6 @@ impl Resize {
 pub struct ResizeLimits {
     /// The nodes on which the guest can start.
     pub places: StartNodes,
-    /// Whether the maximum of the resource is a size and not a percentage. A prepared VM then keeps its ceiling.
-    pub keeps_ceiling: bool,
     /// Whether a running VM may get a larger size at once.
     pub may_raise: bool,
 }
@@ -81,19 +79,22 @@ impl Preparation<'_> {
 
     /// The last change of `resource`, unless it is undone or somebody has set another size since.
     fn last_step(&self, resource: Resource) -> Option<&SizeChange> {
-        let now = self.state(resource).edition();
-        let step = now.rightsize.as_ref().filter(|step| !step.is_undo)?;
-        (now.plain == step.after.plain || now.size == Some(step.to)).then_some(step)
+        let now = self.layers(resource).plain;
+        let step = self
+            .record
+            .resized
+            .get(&resource)
+            .filter(|step| !step.is_undo)?;
+        (now == step.after.plain || self.file.size(&now) == Some(step.to)).then_some(step)
     }
 
     /// Explains why `resource` cannot be undone although the guest still has the recorded size: the record has another
     /// identity. That can be a reused VMID, or just a container with a new network card.
     fn lost_undo(&self, resource: Resource) -> Option<String> {
         let (stored, config) = (&self.stored, self.file.config);
-        let newest = stored.histories.get(&resource)?.editions.last()?;
-        let step = newest.rightsize.as_ref()?;
+        let step = stored.resized.get(&resource)?;
         let is_lost = !step.is_undo
-            && Some(step.to) == self.state(resource).edition().size
+            && Some(step.to) == self.file.size(&self.layers(resource).plain)
             && !is_of(stored, &self.file)
             && (stored.uid.is_none() || config.uid.is_none());
         let identifier = match config.kind() {
@@ -109,46 +110,26 @@ impl Preparation<'_> {
         })
     }
 
-    /// The edition after `now` with these `plain` values. A prepared VM gets what `prepare` advises for its new ceiling.
-    fn with_size(&self, now: &Edition, plain: Values, limits: &ResizeLimits) -> Edition {
+    /// The values after `now` for these `plain` ones. Overwritten sizes keep their ceiling, and the overhead of it.
+    fn with_size(&self, now: &Layers, plain: Values) -> Layers {
         let file = &self.file;
-        let (Some(holder), Some(from), Some(to)) = (now.holder, now.size, file.size(&plain)) else {
-            return now.unprepared(file, plain);
-        };
-        let ceiling = if now.has_ceiling(file) {
-            let config = file.with(&now.written);
-            rules::ceiling(&config, (from, to), limits.keeps_ceiling, &limits.places)
-        } else {
-            to
-        };
-        let wish = TargetSize {
-            cpu: Cores::from_f64(ceiling.value()),
-            memory: Mib::from_f64(ceiling.value()),
-            host_cpus: limits.places.here.cpus.unwrap_or_default(),
-        };
-        let methods = Methods {
-            vcpus: holder == SizeOption::Vcpus,
-            cpu_limit: holder == SizeOption::Cpulimit,
-            balloon: holder == SizeOption::Balloon,
-            ceiling: holder == SizeOption::Balloon,
-            ..Methods::NONE
-        };
-        // The first preparation has settled that the guest is Linux.
-        let advice = advise(&file.with(&plain).as_linux(), &limits.places, wish, methods);
-        self.prepared_like(now, plain, &advice.settings())
+        if now.plain == now.written {
+            return Layers::plain(plain);
+        }
+        let overhead = file.held_at(&now.written) - file.held_at(&now.plain);
+        let written = file.resized(
+            &now.written,
+            now.resource().amount(file.held_at(&plain) + overhead),
+        );
+        Layers { written, plain }
     }
 
-    /// The edition from before `step`, for a guest that has `now`.
-    fn before(&self, step: &SizeChange, now: &Edition, limits: &ResizeLimits) -> Edition {
-        let (file, before) = (&self.file, &step.before);
-        if now.layers() == step.after {
-            let mut edition = now.followed_by(file, before.plain.clone(), before.written.clone());
-            // An edit can have stayed a ceiling.
-            edition.size = Some(
-                now.resource()
-                    .amount(edition.amount().min(step.from.value())),
-            );
-            return edition;
+    /// The values from before `step`, for a guest that has those of `now`.
+    fn before(&self, step: &SizeChange, now: &Layers) -> Layers {
+        let file = &self.file;
+        let before = &step.before;
+        if *now == step.after {
+            return before.clone();
         }
         let mut unchanged = options(now.resource()).to_vec();
         unchanged.retain(|option| agree(&now.plain, &step.after.plain, *option));
@@ -157,7 +138,7 @@ impl Preparation<'_> {
         if file.size(&plain) != Some(size) {
             plain = file.resized(&plain, size);
         }
-        self.with_size(now, plain, limits)
+        self.with_size(now, plain)
     }
 
     /// Plans `order`, which is given `at` this time.
@@ -174,17 +155,19 @@ impl Preparation<'_> {
         at: Moment,
     ) -> Result<ResizeOutcome, String> {
         let (file, resource) = (&self.file, order.resource());
-        let (now, last) = (self.state(resource).edition(), self.last_step(resource));
-        let mut new = match (order, last) {
-            (Resize::To(size), _) if Some(size) == now.size => return Ok(ResizeOutcome::Unchanged),
+        let now = &self.layers(resource);
+        let present = file.size(&now.plain);
+        let last = self.last_step(resource);
+        let new = match (order, last) {
+            (Resize::To(size), _) if Some(size) == present => return Ok(ResizeOutcome::Unchanged),
             (Resize::To(size), _) => {
                 self.check_resizable(resource)?;
-                self.with_size(now, file.resized(&now.plain, size), limits)
+                self.with_size(now, file.resized(&now.plain, size))
             }
-            (Resize::Undo(_), Some(step)) => self.before(step, now, limits),
+            (Resize::Undo(_), Some(step)) => self.before(step, now),
             (Resize::Undo(_), None) => {
-                let step = now.rightsize.as_ref();
-                let step = step.filter(|step| !step.is_undo && Some(step.from) != now.size);
+                let step = self.record.resized.get(&resource);
+                let step = step.filter(|step| !step.is_undo && Some(step.from) != present);
                 let replaced = step.map(|step| {
                     format!(
                         "its size was changed after rightsize; before, it was {}",
@@ -195,9 +178,8 @@ impl Preparation<'_> {
                     .map_or(Ok(ResizeOutcome::Unchanged), Err);
             }
         };
-        let (from, to) = now
-            .size
-            .zip(new.size)
+        let (from, to) = present
+            .zip(file.size(&new.plain))
             .ok_or("it has all CPUs of its node")?;
         if new.written == now.written {
             return Ok(ResizeOutcome::Unchanged);
@@ -216,29 +198,53 @@ impl Preparation<'_> {
         let is_undo =
             matches!(order, Resize::Undo(_)) || unused.is_some_and(|step| step.from == to);
         let unused = unused.filter(|_| !is_undo);
-        new.rightsize = Some(SizeChange {
+        let step = SizeChange {
             at,
             from: unused.map_or(from, |step| step.from),
             to,
-            before: unused.map_or_else(
-                || now.layers(),
-                |step| self.before(step, now, limits).layers(),
-            ),
-            after: new.layers(),
+            before: unused.map_or_else(|| now.clone(), |step| self.before(step, now)),
+            after: new.clone(),
             is_undo,
-        });
-        let timing = if limits.may_raise {
-            Timing::Raise
-        } else {
-            Timing::Stay
         };
-        let change = self.change_to(new, timing);
+        let mut change = self.no_change();
+        change.record.resized.insert(resource, step);
+        self.set_size(
+            &mut change,
+            new.written.clone(),
+            if limits.may_raise {
+                Timing::Raise
+            } else {
+                Timing::Stay
+            },
+        );
+        let is_pending = file.is_vm()
+            && self.size_until_power_cycle(&change, &new.written) != file.size(&new.written);
+        if new.plain != new.written {
+            change.record.overwritten.retain(|layers| *layers != new);
+            change.record.overwritten.push(new);
+        }
         Ok(ResizeOutcome::Change(Box::new(ResizePlan {
             from,
             to,
-            is_pending: file.is_vm() && change.running_size(resource) != Some(to),
+            is_pending,
             change,
         })))
+    }
+
+    /// The configured size of a running VM after the `change` to the `wanted` values.
+    fn size_until_power_cycle(&self, change: &Change, wanted: &Values) -> Option<Amount> {
+        let file = &self.file;
+        let differences = change.differences(file.lines);
+        let resource = crate::file::resource_of(wanted);
+        let mut kept = options(resource).to_vec();
+        kept.retain(|option| !differences.contains_key(option.name()) && !file.is_pending(*option));
+        let mut running = overlay(&file.running(resource), wanted, &kept);
+        for option in options(resource) {
+            if file.lines.active(option.name()) == crate::file::text(wanted, option) {
+                running = overlay(&running, wanted, &[option]);
+            }
+        }
+        file.size(&with_settings(&running, &change.live))
     }
 
     fn check_resizable(&self, resource: Resource) -> Result<(), String> {

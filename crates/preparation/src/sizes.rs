@@ -1,98 +1,92 @@
-//! The configured size of a guest, which the options of a preparation hide.
+//! The configured size of a guest, which a CPU limit of ours or an overwritten size can hide.
 
 use crate::Preparation;
-use crate::file::{Values, agree, are_same, number};
-use crate::record::{Edition, History};
+use crate::file::{Values, number, options};
+use crate::record::Layers;
 use vm_autoscale_model::{Amount, BeforePrepare, ConfiguredOptions, Mib, Resource, SizeOption};
+use vm_autoscale_pve::advice::resize::size_of;
+use vm_autoscale_pve::vcpu_slots::Filling;
 
 impl Preparation<'_> {
-    /// The edition of the next start, then the newest ones of the record.
-    pub(crate) fn recent(&self, resource: Resource) -> impl Iterator<Item = &Edition> {
-        let (state, history) = (self.state(resource), &self.classified(resource).history);
-        let newest = history.editions.last().into_iter();
-        let was_pending = self.stored_history(resource).and_then(History::running);
-        [state.edition()]
-            .into_iter()
-            .chain(newest)
-            .chain(was_pending)
-    }
-
-    /// Whether the VM has a memory ceiling now or at its next start, or a tool has just taken it back.
-    pub fn has_had_memory_ceiling(&self) -> bool {
-        self.recent(Resource::Memory)
-            .any(|edition| edition.has_ceiling(&self.file))
+    /// The configured values of `resource` at the next start.
+    pub(crate) fn layers(&self, resource: Resource) -> Layers {
+        self.overwritten(resource)
+            .cloned()
+            .unwrap_or_else(|| Layers::plain(self.file.next(resource)))
     }
 
     /// The configured size of `resource` in the running guest, and at its next start.
     pub fn sizes(&self, resource: Resource) -> [Option<Amount>; 2] {
-        let running = self.file.running(resource);
-        let edition = self
-            .recent(resource)
-            .find(|it| are_same(&it.written, &running));
-        let prepared = edition.filter(|edition| edition.holder.is_some());
-        let has = prepared.map_or_else(
-            || vm_autoscale_pve::advice::resize::size_of(&self.file.configured, resource),
-            |edition| edition.size,
-        );
-        [has, self.state(resource).edition().size]
-    }
-
-    /// What `prepare` has replaced with `options`, which are the configured ones of this VM now or at its next start.
-    pub fn before_prepare(&self, options: &ConfiguredOptions) -> BeforePrepare {
-        let holding = |holder: SizeOption| {
-            let is_ours = |values: &Values| number(values, holder) == options.get(holder);
-            let mut editions = self.recent(holder.method().resource());
-            editions.find(|it| {
-                it.holder == Some(holder)
-                    && is_ours(&it.written)
-                    && !agree(&it.plain, &it.written, holder)
-            })
+        let has = match self.overwritten_as(&self.file.running(resource)) {
+            Some(layers) => self.file.size(&layers.plain),
+            None => size_of(&self.file.configured, resource),
         };
-        let memory = holding(SizeOption::Balloon).filter(|_| options.shares == Some(0));
-        let memory = memory.map(|edition| {
-            let plain = self.file.options(&edition.plain);
-            // An edit that has stayed a ceiling is among the plain values, but is not the size.
-            let size = Mib::from_f64(edition.amount());
-            let is_whole = plain.most_memory() == plain.memory;
-            let memory = if is_whole {
-                size.min(plain.memory)
-            } else {
-                plain.memory
+        [has, self.file.size(&self.layers(resource).plain)]
+    }
+
+    /// What `prepare` has replaced with the `configured` options, which this VM has now or at its next start.
+    pub fn before_prepare(&self, configured: &ConfiguredOptions) -> BeforePrepare {
+        let file = &self.file;
+        let overwritten = self.overwritten_now_or_next();
+        let find = |resource| {
+            let has_values = |values: &Values| {
+                options(resource)[1..]
+                    .iter()
+                    .all(|option| number(values, *option) == configured.get(*option))
             };
-            (memory, plain.balloon, plain.shares)
-        });
-        let limit = holding(SizeOption::Cpulimit).and(options.cpulimit);
-        let has_set_shares = |it: &Edition| !agree(&it.plain, &it.written, SizeOption::Shares);
+            overwritten
+                .iter()
+                .find(|layers| layers.resource() == resource && has_values(&layers.written))
+        };
+        let memory =
+            find(Resource::Memory).filter(|layers| layers.has_overwritten(SizeOption::Balloon));
+        let cpu = find(Resource::Cpu);
+        let behind_old_limit = cpu
+            .filter(|layers| layers.has_overwritten(SizeOption::Cpulimit))
+            .map(|layers| {
+                let plain = file.options(&layers.plain);
+                (plain.vcpus.unwrap_or(plain.max_vcpus), plain.cpulimit)
+            });
+        let configs = [file.config, file.config.next()];
+        let has_filled_slots = |config: &&_| {
+            vm_autoscale_pve::VmConfig::slots_with(config, Filling::All)
+                == Some(configured.max_vcpus)
+        };
+        let is_own_limit = Self::is_own_limit(configured.cpulimit, &configs);
+        let behind_limit =
+            configs
+                .into_iter()
+                .find(has_filled_slots)
+                .map(|config| match configured.cpulimit {
+                    Some(limit) if is_own_limit => (limit.ceil(), Self::limit_before(&self.record)),
+                    limit => (config.all_cores(), limit),
+                });
         BeforePrepare {
-            has_set_shares: options.shares == Some(0)
-                && self.recent(Resource::Memory).any(has_set_shares),
-            has_added_cores: self.recent(Resource::Cpu).any(Edition::is_prepared),
-            memory,
-            vcpus: limit.map(|limit| limit.ceil()),
+            memory: memory.map(|layers| {
+                let plain = file.options(&layers.plain);
+                (plain.memory, plain.balloon, plain.shares)
+            }),
+            cpu: behind_limit.or(behind_old_limit),
+            has_set_shares: memory.is_some_and(|layers| layers.has_overwritten(SizeOption::Shares)),
+            has_added_cores: cpu.is_some() || file.config.vcpu_slots.is_some(),
         }
     }
 
-    /// The options to which a limit such as `200%` refers: the configured ones at the next start, with the configured sizes even if
-    /// another tool has deleted a holder. The ceiling would otherwise look like the size, and be doubled again.
+    /// The options to which a limit such as `200%` refers: the configured ones at the next start.
     pub fn percentage_base(&self) -> ConfiguredOptions {
-        if !self.file.is_vm() {
-            return self.file.configured;
+        let file = &self.file;
+        if !file.is_vm() {
+            return file.configured;
         }
-        let [cpu, memory] = Resource::ALL.map(|resource| self.state(resource).edition());
-        let mut values = cpu.written.clone();
-        values.extend(memory.written.clone());
-        let mut base = self.file.options(&values);
+        let mut base = file
+            .config
+            .next_as_configured(&file.configured)
+            .configured_options();
         base.before_prepare = self.before_prepare(&base);
-        if cpu.is_prepared() && self.file.held_at(&cpu.written) > cpu.amount() {
-            base.vcpus = Some(cpu.amount().ceil() as u32);
-        }
-        if memory.is_prepared() && base.most_memory().as_f64() > memory.amount() {
-            (base.balloon, base.shares) = (Some(Mib::from_f64(memory.amount())), Some(0));
-        }
         base
     }
 
-    /// The part of the running guest's configured memory that `prepare` has added for the ceiling.
+    /// The part of the running guest's configured memory that an earlier version has added for its ceiling.
     pub fn overhead(&self) -> Option<Mib> {
         let mut options = self.file.configured;
         options.before_prepare = self.before_prepare(&options);

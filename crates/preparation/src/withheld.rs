@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Change, Preparation, Record};
-use vm_autoscale_pve::advice::{DeviceChange, deflation};
+use crate::{Preparation, Record};
+use vm_autoscale_pve::OwnArgs;
+use vm_autoscale_pve::advice::deflation;
 use vm_autoscale_pve::config_file::ConfigLines;
-use vm_autoscale_pve::virtio_mem::Device;
 
 /// The pending values that were taken out.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -21,6 +21,7 @@ pub(crate) struct Withheld {
 /// Our part of a pending `args`. The rest is in the active line, and can hold secrets.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct OwnWords {
+    /// The words of [`OwnArgs`].
     device: Option<String>,
     deflates: bool,
 }
@@ -39,7 +40,7 @@ impl Preparation<'_> {
             let value = before.at_next_start(name);
             if name == "args" && self.record.awaited.has_own_args(before) {
                 withheld.args = Some(OwnWords {
-                    device: config.next().virtio_mem.map(|device| device.to_string()),
+                    device: config.next().own_args().written_to(None),
                     deflates: value.is_some_and(|args| args.contains(deflation::ARGUMENT)),
                 });
             } else if name != "args" && self.waits_for(name) {
@@ -66,11 +67,8 @@ impl Preparation<'_> {
             lines.set_pending(name, value.as_deref());
         }
         if let Some(OwnWords { device, deflates }) = withheld.args {
-            let device = device.and_then(|words| Device::find(&words));
-            let mut change = Change::default();
-            change.virtio_mem = Some(device.map_or(DeviceChange::Remove, |(device, _)| {
-                DeviceChange::Set(device)
-            }));
+            let mut change = self.no_change();
+            change.own_args = OwnArgs::find(&device.unwrap_or_default()).0;
             change.deflation = record.deflate_on_oom.then_some(deflates);
             lines.set_pending("args", self.args_after(&change).as_deref());
         }

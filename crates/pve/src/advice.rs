@@ -10,6 +10,7 @@ pub mod deflation;
 mod doubt;
 pub mod resize;
 pub mod terraform;
+mod vcpus;
 mod virtio_mem;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,11 +21,15 @@ use super::capability::TargetSize;
 use super::config_file::{Hotplug, VmConfig};
 use super::ladder::{DimmLimits, Ladder};
 use super::start_rules::{Obstacle, StartNode, obstacles_of};
+use super::vcpu_slots::{Filling, VcpuSlots};
 use super::virtio_mem::Support;
+use super::{OwnArgs, set_command};
+pub(super) use vcpus::hotplug_by_hand;
+pub use vcpus::slots_for;
 pub use virtio_mem::{DeviceChange, PlainMemory, VirtioMemUse};
 use vm_autoscale_model::{
-    CapabilityCause, ConfiguredOptions, Cores, CpuMethod, GrowthRange, MemoryMethod, Method, Mib,
-    Resource, Setting, Span, Start, VmSettings,
+    ConfiguredOptions, Cores, CpuMethod, GrowthRange, MemoryMethod, Mib, Resource, Setting, Span,
+    Start, VmId, VmSettings,
 };
 
 /// The nodes on which a VM may start.
@@ -33,7 +38,7 @@ pub struct StartNodes {
     pub here: StartNode,
     /// The other nodes on which high availability may start the VM, by name; empty if it starts on this node only.
     pub others: Vec<(String, StartNode)>,
-    /// The CPUs of each other node of the cluster that has reported them, by name. The VM must still be able to migrate there.
+    /// The CPUs of each other node of the cluster that has reported them, by name.
     pub cpus_elsewhere: BTreeMap<String, u32>,
     /// The memory of the smallest of this node and the `others`; `None` if it is unknown for any.
     pub memory: Option<Mib>,
@@ -73,15 +78,13 @@ impl StartNodes {
         self.nodes().map(|(_, node)| node.cpus).min().flatten()
     }
 
-    /// The smallest other node that has the CPUs for `config`, with their number.
-    fn smallest_for(&self, config: &VmConfig) -> Option<(&str, u32)> {
-        let nodes = self
-            .cpus_elsewhere
-            .iter()
-            .map(|(name, cpus)| (name.as_str(), *cpus));
-        nodes
-            .filter(|(_, cpus)| *cpus >= config.max_vcpus())
-            .min_by_key(|(_, cpus)| *cpus)
+    /// The number of CPUs of the largest node of the cluster, as far as it is known.
+    fn most_cpus(&self) -> Option<u32> {
+        self.cpus_elsewhere
+            .values()
+            .copied()
+            .chain(self.here.cpus)
+            .max()
     }
 
     /// The obstacles to a start on any of the nodes, certain refusals first.
@@ -139,9 +142,9 @@ pub struct Advice {
     /// The first reason in `not_advised` for each resource.
     #[serde(skip)]
     pub obstacles: BTreeMap<Resource, String>,
-    /// Whether only [`StartNodes::ceiling`] keeps the memory below the wish.
+    /// The new slots for vCPUs in `args`.
     #[serde(skip)]
-    pub is_ceiling_lowered: bool,
+    pub vcpu_slots: Option<VcpuSlots>,
     /// The change of the virtio-mem device. It is none of the `lines`, since `args` can hold secrets.
     #[serde(skip)]
     pub virtio_mem: Option<DeviceChange>,
@@ -172,10 +175,18 @@ impl Advice {
     pub fn applied_to(&self, config: &VmConfig) -> VmConfig {
         let settings = Vec::from_iter(self.lines.iter().map(|line| &line.setting));
         let mut config = virtio_mem::without_ceiling(config, self.plain_memory).with(&settings);
-        config.virtio_mem = self
-            .virtio_mem
-            .map_or(config.virtio_mem, DeviceChange::device);
+        config.set_own_args(self.own_args(config.own_args()));
         config
+    }
+
+    /// Our words in `args` after the advice, for a VM that has these `before`.
+    pub fn own_args(&self, before: OwnArgs) -> OwnArgs {
+        OwnArgs {
+            virtio_mem: self
+                .virtio_mem
+                .map_or(before.virtio_mem, DeviceChange::device),
+            vcpu_slots: self.vcpu_slots.or(before.vcpu_slots),
+        }
     }
 
     /// Notes that `what`, which would let `resource` grow further, is not advised.
@@ -207,11 +218,13 @@ impl Advice {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Methods {
     pub vcpus: bool,
-    /// More cores, behind a CPU limit.
+    /// More vCPUs, behind a CPU limit.
     pub cpu_limit: bool,
+    /// Whether the settings name the CPU's method, so that a VM that is not known to take our words gets them too.
+    pub is_cpu_method_named: bool,
     pub dimms: bool,
     pub balloon: bool,
-    /// Memory above the balloon. With it, DIMMs count only in a VM that has memory hotplug already.
+    /// Memory above the balloon, up to a ceiling of the admin. With it, DIMMs count only in a VM that has memory hotplug already.
     pub ceiling: bool,
     pub virtio_mem: VirtioMemUse,
     /// The options without the ceiling that a required device replaces, if `prepare` has given the VM one.
@@ -232,6 +245,7 @@ impl Methods {
             plain_memory: configured.before_prepare.memory.filter(|_| is_required),
             vcpus: matches!(own.cpu.method, CpuMethod::Auto | CpuMethod::Vcpus),
             cpu_limit: own.cpu.method == CpuMethod::Cpulimit,
+            is_cpu_method_named: own.cpu.method != CpuMethod::Auto,
             dimms: matches!(own.memory.method, MemoryMethod::Auto | MemoryMethod::Dimm),
             // The balloon device also reports how much memory the guest needs, whichever method moves.
             balloon: own.memory.method != MemoryMethod::Off,
@@ -245,15 +259,12 @@ impl Methods {
     pub const NONE: Self = Self {
         vcpus: false,
         cpu_limit: false,
+        is_cpu_method_named: false,
         dimms: false,
         balloon: false,
         ceiling: false,
         virtio_mem: VirtioMemUse::Ignored,
         plain_memory: None,
-    };
-    pub(super) const VCPUS: Self = Self {
-        vcpus: true,
-        ..Self::NONE
     };
     pub(super) const DIMMS: Self = Self {
         dimms: true,
@@ -265,50 +276,54 @@ impl Methods {
     };
 }
 
-/// Advises the options with which `methods` can reach `wish`. `config` is the configuration at the VM's next start.
+/// Advises the options with which `methods` let `vm` reach `wish`. `config` is the configuration at its next start.
 pub fn advise(
+    vm: VmId,
     config: &VmConfig,
     places: &StartNodes,
     wish: TargetSize,
     methods: Methods,
 ) -> Advice {
-    Adviser::new(config, places, None).advise(wish, methods)
+    Adviser::new(Some(vm), config, places).advise(wish, methods)
 }
 
-/// As [`advise`], for a VM that runs with the configuration `running` and has the `configured` sizes. No option
-/// changes the running guest.
-pub fn advise_running(
-    running: &VmConfig,
-    configured: &ConfiguredOptions,
+/// The advice without its commands.
+pub fn advice_for(
+    config: &VmConfig,
     places: &StartNodes,
     wish: TargetSize,
     methods: Methods,
 ) -> Advice {
-    let next = running.next_as_configured(configured);
-    Adviser::new(&next, places, Some((running, configured))).advise(wish, methods)
+    Adviser::new(None, config, places).advise(wish, methods)
 }
 
 /// Collects the advice for one VM.
 struct Adviser<'a> {
+    /// `None` if no sentence is wanted.
+    vm: Option<VmId>,
     advice: Advice,
     /// Each accepted step changes this copy, so later steps are checked together with the earlier ones.
     config: VmConfig,
     places: &'a StartNodes,
-    running: Option<(&'a VmConfig, &'a ConfiguredOptions)>,
 }
 
 impl<'a> Adviser<'a> {
-    fn new(
-        config: &VmConfig,
-        places: &'a StartNodes,
-        running: Option<(&'a VmConfig, &'a ConfiguredOptions)>,
-    ) -> Self {
+    fn new(vm: Option<VmId>, config: &VmConfig, places: &'a StartNodes) -> Self {
         Self {
+            vm,
             advice: Advice::default(),
             config: config.clone(),
             places,
-            running,
         }
+    }
+
+    /// The command with which the admin makes `settings`, which no preparation does. `None` if the VM may not start with them.
+    fn by_hand(&self, resource: Resource, settings: &[Setting]) -> Option<String> {
+        let vm = self.vm?;
+        let mut config = self.config.with(&settings.iter().collect::<Vec<_>>());
+        config.with_pending = None;
+        let starts = self.places.obstacles_of(&[resource], &config).is_empty();
+        (starts && !settings.is_empty()).then(|| format!("`{}`", set_command(vm, settings)))
     }
 
     fn advise(mut self, wish: TargetSize, methods: Methods) -> Advice {
@@ -341,44 +356,14 @@ impl<'a> Adviser<'a> {
             Some(Obstacle::Condition { .. }) | None => {}
         }
 
-        if methods.vcpus {
-            let step = vcpu_step(&self.config, self.places, wish);
-            self.attempt("vCPU hotplug", Some(Resource::Cpu), step);
-        }
-        if methods.cpu_limit {
-            let step = cpu_limit_step(&self.config, self.places, wish);
-            // `prepare` makes `vcpus` pending without `qm`, so the running guest does not get them.
-            let running = self.running.take();
-            self.attempt("more cores", Some(Resource::Cpu), step);
-            self.running = running;
-        }
-        if methods.vcpus || methods.cpu_limit {
-            self.name_smallest_node(&before, wish);
-        }
+        self.advise_vcpus(wish, methods);
         self.advise_memory(wish, methods);
-        self.keep_disk_queues();
         if methods.balloon && !self.config.has_balloon() {
-            // The options that replace a ceiling all wait for the power cycle.
-            self.running.take_if(|_| self.advice.plain_memory.is_some());
             let step = balloon_step(&self.config);
             self.attempt("a balloon", None, step);
         }
         self.advice.costs = costs::of(&before, &self.config);
         self.advice
-    }
-
-    /// Says if the VM gets fewer cores than the wish, so that it still starts on a node that could run it `before`.
-    fn name_smallest_node(&mut self, before: &VmConfig, wish: TargetSize) {
-        let possible = wish.cpu.ceil().min(self.places.cpus().unwrap_or_default());
-        if let Some((node, cpus)) = self.places.smallest_for(before)
-            && cpus < possible
-        {
-            let why = format!(
-                "node {node} has only {cpus} CPUs, and a VM with more cores could not start there"
-            );
-            self.advice
-                .refuse(Resource::Cpu, &format!("more than {cpus} vCPUs"), why);
-        }
     }
 
     /// Where the balloon may serve, DIMMs are not advised: nothing shows whether the guest would bring them online.
@@ -391,27 +376,9 @@ impl<'a> Adviser<'a> {
         }
         let had_dimms = self.config.hotplug.contains(&Hotplug::Memory);
         if methods.ceiling {
-            let step = ceiling::ceiling_step(&self.config, self.places, wish);
-            let can_have_dimms = methods.dimms
-                && self.would_take(Resource::Memory, dimm_step(&self.config, self.places, wish));
-            let step = step.map_err(|why| if can_have_dimms {
-format!(
-                    "{why}; if the guest brings DIMMs online, set `memory.method: dimm` to use memory hotplug instead"
-                )
-} else {
-why
-});
-            let (highest, cap) = ceiling::capped(&self.config, self.places, wish.memory);
-            self.attempt("more memory", Some(Resource::Memory), step);
-            let most = self.config.memory;
-            let is_refused = self.advice.obstacles.contains_key(&Resource::Memory);
-            if let Some(why) = cap.filter(|_| !had_dimms && !is_refused && most < wish.memory) {
-                self.advice.is_ceiling_lowered = self.places.ceiling == Some(highest);
-                self.advice
-                    .refuse(Resource::Memory, &format!("memory above {most}"), why);
-            }
+            self.name_ceiling(wish, methods);
         } else if methods.dimms {
-            let step = dimm_step(&self.config, self.places, wish);
+            let step = self.dimm_step(wish);
             self.attempt("memory hotplug", Some(Resource::Memory), step);
         }
         if !methods.dimms || !self.config.hotplug.contains(&Hotplug::Memory) {
@@ -451,18 +418,13 @@ why
         step.and_then(|step| {
             let settings: Vec<&Setting> = step.iter().map(|line| &line.setting).collect();
             let next = self.config.with(&settings);
-            let obstacles = resource.filter(|_| !step.is_empty()).map(|it| self.places.obstacles_of(&[it], &next));
+            let obstacles = resource
+                .filter(|_| !step.is_empty())
+                .map(|it| self.places.obstacles_of(&[it], &next));
             if let Some(obstacle) = obstacles.iter().flatten().next() {
                 return Err(obstacle.why().to_owned());
             }
-            match settings.iter().find(|it| self.changes_running_guest(it)) {
-                Some(setting) => Err(format!(
-                    "`{}` would change the running guest, whose new size is still pending; power-cycle the VM (`qm reboot`), \
-                     then prepare it",
-                    setting.option
-                )),
-                None => Ok((step, next)),
-            }
+            Ok((step, next))
         })
     }
 
@@ -483,25 +445,6 @@ why
                 .refuse(resource.unwrap_or(Resource::Memory), name, why),
         }
     }
-
-    /// Whether `qm set` would apply `setting` at once (QemuServer.pm: vmconfig_hotplug_pending), and take memory from the
-    /// guest, or plug or unplug something.
-    fn changes_running_guest(&self, setting: &Setting) -> bool {
-        let (Some((running, configured)), Ok(value)) = (self.running, setting.value.parse::<u64>())
-        else {
-            return false;
-        };
-        let plugs = |feature| running.hotplug.contains(&feature);
-        match setting.option.as_str() {
-            "balloon" => running.has_balloon() && Mib(value) < configured.most_memory(),
-            "memory" => plugs(Hotplug::Memory) && Mib(value) != configured.memory,
-            "vcpus" => {
-                plugs(Hotplug::Cpu)
-                    && value != u64::from(configured.vcpus.unwrap_or(configured.max_vcpus))
-            }
-            _ => false,
-        }
-    }
 }
 
 /// How far `methods` let a running VM with `config` grow towards `wish`.
@@ -512,9 +455,10 @@ pub fn growth_range(
     methods: Methods,
 ) -> GrowthRange {
     let least = config.cores_given();
-    let vcpus = if methods.vcpus && config.hotplug.contains(&Hotplug::Cpu) {
+    let vcpus = if methods.vcpus && config.has_vcpu_hotplug() {
         config
             .useful_vcpus()
+            .min(places.here.cpus.unwrap_or(u32::MAX))
             .min(wish.cpu.floor())
             .max(config.plugged_vcpus())
     } else {
@@ -582,7 +526,7 @@ fn line(option: &str, value: impl std::fmt::Display, why: &str) -> AdvisedOption
     }
 }
 
-/// Corrects options that prevent a start: memory hotplug without NUMA, or a memory size that is not on the ladder.
+/// Corrects memory hotplug without NUMA, which prevents a start.
 fn repair(advice: &mut Advice, config: &mut VmConfig, places: &StartNodes) {
     let mut step = Vec::new();
     let plugs = config.hotplug.contains(&Hotplug::Memory);
@@ -592,17 +536,6 @@ fn repair(advice: &mut Advice, config: &mut VmConfig, places: &StartNodes) {
             1,
             "without NUMA the VM does not start with memory hotplug",
         ));
-    }
-    let ladder = Ladder::for_config(config, places.here.limits.address_bits);
-    match ladder.at_least(config.memory) {
-        Some(size) if plugs && size != config.memory => {
-            step.push(line(
-                "memory",
-                size.0,
-                "with memory hotplug, the VM starts only with certain memory sizes",
-            ));
-        }
-        _ => {}
     }
     // Advise the repair only if the repaired configuration has no obstacle to a start.
     let settings: Vec<&Setting> = step.iter().map(|line| &line.setting).collect();
@@ -614,147 +547,59 @@ fn repair(advice: &mut Advice, config: &mut VmConfig, places: &StartNodes) {
     }
 }
 
-/// The `cores` for the wish, but not above the CPUs of the smallest node or of the VM's affinity; `None` if the VM has as many.
-fn more_cores(
-    config: &VmConfig,
-    places: &StartNodes,
-    wish: TargetSize,
-) -> Result<Option<u32>, String> {
-    let Some(cpus) = places.cpus() else {
-        return Err("the VM may start on a node whose number of CPUs is not known".to_owned());
-    };
-    // `cores` is per socket. The division rounds down, so the total stays within the limits.
-    let useful = config.affinity.unwrap_or(u32::MAX);
-    let cpus = places
-        .smallest_for(config)
-        .map_or(cpus, |(_, smallest)| smallest.min(cpus));
-    let cores = wish.cpu.ceil().min(cpus).min(useful) / config.sockets.max(1);
-    if config.sockets.saturating_mul(cores) <= config.max_vcpus() {
-        return Ok(None);
-    }
-    if config.has_custom_numa() {
-        return Err(
-            "the VM's NUMA topology (numa0 to numa7) has a fixed number of cores".to_owned(),
-        );
-    }
-    Ok(Some(cores))
-}
-
-/// Lets the VM start with the vCPUs for the wish, and limits their CPU time to its present size.
-fn cpu_limit_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> MissingOptions {
-    let cores = more_cores(config, places, wish)?;
-    let all = config.sockets.saturating_mul(cores.unwrap_or(config.cores));
-    let vcpus = all.min(wish.cpu.ceil());
-    if vcpus <= config.plugged_vcpus() {
-        return Ok(Vec::new());
-    }
-    let size = config.cores_given();
-    if size > Method::CPULIMIT_MAX {
-        return Err(format!(
-            "Proxmox VE accepts no CPU limit above {}",
-            Method::CPULIMIT_MAX
-        ));
-    }
-    let why = "the highest CPU limit without another power cycle";
-    let mut step = Vec::from_iter(cores.map(|cores| line("cores", cores, why)));
-    if config.vcpus.is_some() {
-        step.push(line(
-            "vcpus",
-            vcpus,
-            "the VM starts with all vCPUs that it may use",
-        ));
-    }
-    if config.cpulimit != Some(size) {
-        let why = "the VM keeps its current CPU time until it needs more";
-        step.push(line("cpulimit", size.as_f64(), why));
-    }
-    Ok(step)
-}
-
-/// Switches on CPU hotplug, and raises the number of vCPUs that can be plugged.
-fn vcpu_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> MissingOptions {
-    let mut step = Vec::new();
-    if config.is_windows() {
-        return if config.hotplug.contains(&Hotplug::Cpu) {
-            Ok(step)
-        } else {
-            Err("Proxmox VE supports it only for Linux, so Windows keeps its vCPUs".to_owned())
-        };
-    }
-    if !config.is_x86(places.here.limits) {
-        return Err(CapabilityCause::VcpusNeedX86.to_string());
-    }
-    let cores = more_cores(config, places, wish)?;
-    if config.max_vcpus() == 1 && cores.is_none() {
-        return Ok(step);
-    }
-
-    if !config.hotplug.contains(&Hotplug::Cpu) {
-        let why = "vCPUs can then be added while the VM runs";
-        step.push(line("hotplug", hotplug_with(config, Hotplug::Cpu), why));
-    }
-    let why = "the maximum number of vCPUs without another power cycle";
-    step.extend(cores.map(|cores| line("cores", cores, why)));
-    if !step.is_empty() && config.vcpus.is_none() {
-        let why = "the VM starts with its current number of vCPUs, not with all cores";
-        step.push(line("vcpus", config.plugged_vcpus(), why));
-    }
-    Ok(step)
-}
-
-/// Switches on DIMMs if the wish exceeds the VM's memory.
-fn dimm_step(config: &VmConfig, places: &StartNodes, wish: TargetSize) -> MissingOptions {
-    if config.hotplug.contains(&Hotplug::Memory) || wish.memory <= config.memory {
-        return Ok(Vec::new());
-    }
-    // With memory hotplug, all memory above the first GiB is in DIMMs, from the start of the VM.
-    if !config.is_linux() && !config.is_windows() {
-        let why = "only Linux (ostype: l26) and Windows are known to use DIMMs";
-        return Err(why.to_owned());
-    }
-    // Proxmox VE sets the balloon at each start. It would take the one GiB of a guest that leaves its DIMMs offline.
-    if config.memory_given() < config.memory {
-        let why = "with `balloon` below `memory`, a guest that leaves its DIMMs offline does not boot; delete `balloon` first";
-        return Err(why.to_owned());
-    }
-    // A DIMM must be left for a scale-up.
-    let limits = places.here.limits;
-    let ladder = Ladder::for_config(config, limits.address_bits);
-    let size = ladder.at_least(config.memory);
-    if let Some(most) = limits.most_by_vhost(config)
-        && size.is_some_and(|size| size >= most)
-    {
-        return Err(limits.explain_vhost(most));
-    }
-    let why = match config.pinned_because() {
-        Some(_) if !config.has_balloon() => {
-            let why = "without a balloon device the guest does not report how much memory it needs";
+impl Adviser<'_> {
+    /// Switches on DIMMs if the wish exceeds the VM's memory.
+    fn dimm_step(&self, wish: TargetSize) -> MissingOptions {
+        let config = &self.config;
+        if config.hotplug.contains(&Hotplug::Memory) || wish.memory <= config.memory {
+            return Ok(Vec::new());
+        }
+        // With memory hotplug, all memory above the first GiB is in DIMMs, from the start of the VM.
+        if !config.is_linux() && !config.is_windows() {
+            let why = "only Linux (ostype: l26) and Windows are known to use DIMMs";
             return Err(why.to_owned());
         }
-        Some(pinned) => {
-            format!("DIMMs can then be added while the VM runs, and the VM keeps them: {pinned}")
+        // Proxmox VE sets the balloon at each start. It would take the one GiB of a guest that leaves its DIMMs offline.
+        if config.memory_given() < config.memory {
+            let why = "with `balloon` below `memory`, a guest that leaves its DIMMs offline does not boot; delete `balloon` first";
+            return Err(why.to_owned());
         }
-        None => "DIMMs can then be added while the VM runs".to_owned(),
-    };
-    let mut step = vec![line("hotplug", hotplug_with(config, Hotplug::Memory), &why)];
-    if !config.numa {
-        step.push(line("numa", 1, "Proxmox VE needs NUMA for memory hotplug"));
-    }
-    match size {
-        Some(size) if size != config.memory => {
-            let why = "with memory hotplug, Proxmox VE starts only VMs of certain sizes; this is the next larger size";
-            step.push(line("memory", size.0, why));
-            if config.has_balloon() && config.balloon.is_some() {
-                step.push(line(
-                    "balloon",
-                    size.0,
-                    "the VM starts with all of its memory",
-                ));
+        // A DIMM must be left for a scale-up.
+        let limits = self.places.here.limits;
+        let ladder = Ladder::for_config(config, limits.address_bits);
+        let size = ladder.at_least(config.memory);
+        if let Some(most) = limits.most_by_vhost(config)
+            && size.is_some_and(|size| size >= most)
+        {
+            return Err(limits.explain_vhost(most));
+        }
+        let why = match config.pinned_because() {
+            Some(_) if !config.has_balloon() => {
+                let why =
+                    "without a balloon device the guest does not report how much memory it needs";
+                return Err(why.to_owned());
             }
+            Some(pinned) => {
+                format!(
+                    "DIMMs can then be added while the VM runs, and the VM keeps them: {pinned}"
+                )
+            }
+            None => "DIMMs can then be added while the VM runs".to_owned(),
+        };
+        let mut step = vec![line("hotplug", hotplug_with(config, Hotplug::Memory), &why)];
+        if !config.numa {
+            step.push(line("numa", 1, "Proxmox VE needs NUMA for memory hotplug"));
         }
-        _ => {}
+        if let Some(size) = size.filter(|size| *size != config.memory) {
+            let command = self.by_hand(Resource::Memory, &[Setting::new("memory", size.0)]);
+            let remedy = command.map(|command| format!("; {command} sets the next one"));
+            return Err(format!(
+                "with memory hotplug, Proxmox VE starts only VMs of certain sizes{}",
+                remedy.unwrap_or_default()
+            ));
+        }
+        Ok(step)
     }
-    Ok(step)
 }
 
 fn balloon_step(config: &VmConfig) -> MissingOptions {
@@ -766,14 +611,8 @@ fn balloon_step(config: &VmConfig) -> MissingOptions {
             "args has a balloon device of its own, and QEMU refuses a second one".to_owned(),
         );
     }
-    Ok(vec![
-        line(
-            "balloon",
-            config.memory.0,
-            "a balloon device, even at full size, reports how much memory the guest needs",
-        ),
-        line("shares", 0, "turns off the auto-ballooning of Proxmox VE"),
-    ])
+    let why = "the VM gets a balloon device, which reports how much memory the guest needs";
+    Ok(vec![line("delete", "balloon", why)])
 }
 
 fn hotplug_with(config: &VmConfig, more: Hotplug) -> String {
@@ -782,9 +621,13 @@ fn hotplug_with(config: &VmConfig, more: Hotplug) -> String {
     hotplug_words(&features)
 }
 
-fn hotplug_words(features: &BTreeSet<Hotplug>) -> String {
-    let words = features.iter().map(Hotplug::to_string);
-    words.collect::<Vec<_>>().join(",")
+/// The value of `hotplug` for these `features`.
+pub fn hotplug_words(features: &BTreeSet<Hotplug>) -> String {
+    if features.is_empty() {
+        return "0".to_owned();
+    }
+    let words: Vec<String> = features.iter().map(Hotplug::to_string).collect();
+    words.join(",")
 }
 
 #[cfg(test)]

@@ -1,7 +1,55 @@
-//! The admin's own arguments for QEMU, from the option `args`.
+//! The arguments for QEMU in the option `args`: those of the admin, and ours.
 
 use std::fmt;
 use std::str::Chars;
+
+use crate::vcpu_slots::VcpuSlots;
+use crate::virtio_mem::Device;
+
+/// The devices that a preparation adds to `args`. Their exact words are the evidence of it, also in a clone or a backup.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct OwnArgs {
+    pub virtio_mem: Option<Device>,
+    pub vcpu_slots: Option<VcpuSlots>,
+}
+
+impl OwnArgs {
+    /// Our part of `args`, and the rest.
+    pub fn find(args: &str) -> (Self, String) {
+        let (virtio_mem, rest) = Device::find(args).unzip();
+        let rest = rest.unwrap_or_else(|| args.to_owned());
+        let (vcpu_slots, without_slots) = VcpuSlots::find(&rest).unzip();
+        (
+            Self {
+                virtio_mem,
+                vcpu_slots,
+            },
+            without_slots.unwrap_or(rest),
+        )
+    }
+
+    /// `args` with these words in place of our earlier ones; `None` if nothing is left. Ours come first, so that no quote of the
+    /// admin can change their meaning.
+    pub fn written_to(self, args: Option<&str>) -> Option<String> {
+        let (_, rest) = Self::find(args.unwrap_or_default());
+        let parts = [
+            self.virtio_mem.map(|device| device.to_string()),
+            self.vcpu_slots.map(|slots| slots.to_string()),
+            Some(rest).filter(|rest| !rest.is_empty()),
+        ];
+        parts
+            .into_iter()
+            .flatten()
+            .reduce(|all, part| format!("{all} {part}"))
+    }
+}
+
+/// `args` without these whole `words`, if they have them.
+pub(crate) fn without(args: &str, words: &str) -> Option<String> {
+    let (before, after) = args.split_once(words)?;
+    let rest = format!("{before}{}", after.trim_start());
+    (after.is_empty() || after.starts_with(' ')).then(|| rest.trim_end().to_owned())
+}
 
 /// The words that QEMU gets. They can hold secrets, so only the names of options are ever shown.
 #[derive(Clone, Default, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::advice::{Methods, StartNodes, advise};
+use super::advice::{Methods, StartNodes, advice_for, hotplug_by_hand};
 use super::config_file::{Hotplug, VmConfig};
 use super::ladder::{DimmLimits, Ladder};
 use super::qmp::Answers;
@@ -75,23 +75,25 @@ fn vcpus(config: &VmConfig, running: &Running<'_>, wish: TargetSize) -> Capabili
     if !config.is_x86(running.dimm_limits) {
         return Capability::blocked_by(CapabilityCause::VcpusNeedX86);
     }
-    if !config.hotplug.contains(&Hotplug::Cpu) {
-        let why = CapabilityCause::NoCpuHotplug;
-        return after_power_cycle(why, settings(config, running, wish, Methods::VCPUS));
+    let by_hand = || hotplug_by_hand(config, wish.cpu.ceil().min(wish.host_cpus));
+    if !config.has_vcpu_hotplug() {
+        return after_power_cycle(CapabilityCause::NoCpuHotplug, by_hand());
     }
-    if config.max_vcpus() == 1 {
-        return after_power_cycle(
-            CapabilityCause::OneCore,
-            settings(config, running, wish, Methods::VCPUS),
-        );
+    if config.most_vcpus() == 1 {
+        return after_power_cycle(CapabilityCause::OneCore, by_hand());
     }
     match running.vcpus {
-        Some(vcpus) if vcpus > config.plugged_vcpus() => {
+        Some(vcpus) if vcpus > config.plugged_vcpus() && !config.is_plugged_by_agent() => {
             Capability::blocked_by(vcpu_disagreement(config, vcpus))
         }
         _ => Capability::Now {
             least: Amount::vcpus(1),
-            most: Amount::vcpus(config.max_vcpus()),
+            most: Amount::vcpus(
+                config
+                    .most_vcpus()
+                    .min(wish.host_cpus)
+                    .max(config.max_vcpus()),
+            ),
             // Proxmox VE documents vCPU hotplug for Linux only (pve-docs: qm.adoc: vCPU hot-plug). Windows guests can
             // get more vCPUs, but the agent does not unplug any.
             shrinks: !config.is_windows()
@@ -236,7 +238,7 @@ fn settings(
     method: Methods,
 ) -> Vec<Setting> {
     let places = StartNodes::this_node(wish, running.dimm_limits);
-    advise(config, &places, wish, method).settings()
+    advice_for(config, &places, wish, method).settings()
 }
 
 fn after_power_cycle(why: CapabilityCause, set: Vec<Setting>) -> Capability {

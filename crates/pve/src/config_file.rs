@@ -18,8 +18,9 @@ pub use container::ContainerOptions;
 pub use lines::ConfigLines;
 pub(super) use value::cpu_count;
 
-use crate::Args;
+use crate::vcpu_slots::VcpuSlots;
 use crate::virtio_mem::Device;
+use crate::{Args, OwnArgs};
 use vm_autoscale_model::{Cores, Mib, Setting, VmName, sanitize};
 
 /// Options that determine the amount of CPU and memory of a VM.
@@ -103,8 +104,8 @@ pub struct VmConfig {
     pub machine: Option<String>,
     /// The architecture (`arch`); `None` means that of the node.
     pub arch: Option<String>,
-    /// Additional arguments for QEMU (`args`). They come last on the command line, so they override earlier ones. The words of our
-    /// virtio-mem device are left out.
+    /// Additional arguments for QEMU (`args`). They come last on the command line, so they override earlier ones. Our own words are
+    /// left out.
     pub args: Args,
     /// Whether `args` has a quote or an escape without an end. QEMU then gets none of its words, not even ours.
     pub has_broken_args: bool,
@@ -112,6 +113,12 @@ pub struct VmConfig {
     pub has_foreign_hookscript: bool,
     /// Our virtio-mem device in `args`.
     pub virtio_mem: Option<Device>,
+    /// Our slots for vCPUs in `args`.
+    pub vcpu_slots: Option<VcpuSlots>,
+    /// Whether the guest cannot see that it runs on KVM (`cpu: hidden=1`).
+    pub hides_kvm: bool,
+    /// `acpi: 0`.
+    pub lacks_acpi: bool,
     /// Whether the VM runs without KVM (`kvm: 0`).
     pub is_emulated: bool,
     pub cpu_model: Option<String>,
@@ -196,6 +203,9 @@ impl Default for VmConfig {
             has_broken_args: false,
             has_foreign_hookscript: false,
             virtio_mem: None,
+            vcpu_slots: None,
+            hides_kvm: false,
+            lacks_acpi: false,
             is_emulated: false,
             cpu_model: None,
             custom_cpu: false,
@@ -325,6 +335,7 @@ impl VmConfig {
             "cpu" => {
                 self.address_bits = value::address_bits(text)?;
                 self.cpu_model = value::cpu_model(text);
+                self.hides_kvm = value::hides_kvm(text);
                 self.custom_cpu = self
                     .cpu_model
                     .as_ref()
@@ -332,13 +343,14 @@ impl VmConfig {
             }
             "arch" => self.arch = Some(value::word(text)?),
             "args" => {
-                let (device, rest) = Device::find(text).unzip();
-                let args = Args::split(rest.as_deref().unwrap_or(text));
+                let (own, rest) = OwnArgs::find(text);
+                let args = Args::split(&rest);
                 self.has_broken_args = args.is_none();
                 self.args = args.unwrap_or_default();
-                self.virtio_mem = device;
+                self.set_own_args(own);
             }
             "hookscript" => self.has_foreign_hookscript = !text.ends_with("/make-room.sh"),
+            "acpi" => self.lacks_acpi = value::boolean(text) == Ok(false),
             "kvm" => self.is_emulated = value::boolean(text) == Ok(false),
             "affinity" => self.affinity = Some(value::cpu_count(text)?),
             "amd-sev" | "intel-tdx" => self.confidential = true,
@@ -381,7 +393,10 @@ impl VmConfig {
     pub(super) fn with(&self, settings: &[&Setting]) -> Self {
         let mut config = self.clone();
         for setting in settings {
-            if let Err(why) = config.set_option(&setting.option, &setting.value) {
+            // The only option that is ever advised to go.
+            if setting.target() == ("balloon", None) {
+                config.balloon = None;
+            } else if let Err(why) = config.set_option(&setting.option, &setting.value) {
                 config.problem(format!("{}: {why}", setting.option), true);
             }
         }

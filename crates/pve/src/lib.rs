@@ -39,11 +39,12 @@ pub mod ssh;
 pub mod start_rules;
 pub mod state_volume;
 mod trusted;
+pub mod vcpu_slots;
 pub mod virtio_mem;
 pub mod vmlist;
 
-pub use advice::{Advice, Methods, StartNodes, advise};
-pub use args::Args;
+pub use advice::{Advice, Methods, StartNodes, advice_for, advise};
+pub use args::{Args, OwnArgs};
 pub use capability::{Running, TargetSize, capabilities};
 pub use certificate::{certificates_of, page_certificate};
 pub use cgroup::Cgroup;

@@ -2,8 +2,8 @@
 //! waits for the greeting, sends the queries and closes within a fraction of a second. A monitor without a greeting is
 //! busy. A slow QEMU gets the queries over several connections, and up to a second for each after it missed that twice.
 //!
-//! This module sets only the target of a balloon, the interval of its statistics, and the request of virtio-mem. All else is changed
-//! through `qm`. Only a [`HeldMonitor`] stays longer, and can end a save.
+//! This module sets only the target of a balloon, the interval of its statistics, the request of virtio-mem, and the vCPUs in our
+//! slots. All else is changed through `qm`. Only a [`HeldMonitor`] stays longer, and can end a save.
 
 mod answers;
 mod connection;
@@ -11,6 +11,7 @@ mod plug_limit;
 mod save;
 mod session;
 mod single;
+mod slots;
 mod statistics;
 
 use std::io;
@@ -31,6 +32,7 @@ pub use single::{
     query_allocated, query_balloon, query_memory, query_status, query_vcpus, query_version,
     replace_request, save_status, set_size,
 };
+pub use slots::{VcpuSlot, query_vcpu_slots};
 pub use statistics::{GuestStats, Polling};
 
 /// The usual time limit of one connection to the monitor. Measured on small shared machines: a whole visit takes 1.5 to

@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use super::config_file::{Hotplug, Hugepages, VmConfig};
 use super::ladder::{DimmLimits, Ladder};
+use super::vcpu_slots::{Filling, VcpuSlots};
 use vm_autoscale_host::CpuTimes;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{CapabilityCause, Mib, Resource};
@@ -16,7 +17,7 @@ use vm_autoscale_model::{CapabilityCause, Mib, Resource};
 pub(super) const CPU_HOTPLUG_SINCE: (u32, u32) = (2, 7);
 /// The largest number of vCPUs of QEMU's `-machine pc` (hw/i386/pc_piix.c: max_cpus). More vCPUs need an interrupt
 /// remapping that Proxmox VE does not configure by itself (hw/i386/x86-common.c: x86_cpus_init).
-const VCPUS_MAX: u32 = 255;
+pub(super) const VCPUS_MAX: u32 = 255;
 /// The 32-bit CPU models. They have at most 36 address bits, too few for the `maxmem` that Proxmox VE passes (QEMU:
 /// hw/i386/pc.c: pc_memory_init, "phys-bits too low").
 const MODELS_OF_32_BITS: [&str; 9] = [
@@ -74,7 +75,11 @@ impl Obstacle {
 type Rule = fn(&VmConfig, StartNode) -> Option<Obstacle>;
 
 /// The rules about the vCPUs, with their sources.
-const CPU_RULES: [(&str, Rule); 4] = [
+const CPU_RULES: [(&str, Rule); 5] = [
+    (
+        "CPUConfig.pm: print_cpu_device; QEMU: x86_cpu_pre_plug",
+        devices_in_slots,
+    ),
     ("QemuServer.pm:3383; QEMU: smp_parse", cpu_count),
     ("CPUConfig.pm:675; QemuServer.pm:3385", cpu_hotplug),
     ("QemuServer.pm:3852 and after: args come last", cpu_args),
@@ -153,9 +158,21 @@ fn plugs(config: &VmConfig, feature: Hotplug) -> bool {
 }
 
 fn cpu_count(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
-    let most = config.max_vcpus();
-    if config.vcpus.is_some_and(|vcpus| vcpus > most) {
-        return refused(format!("vcpus is more than sockets × cores ({most})"));
+    let most = config.all_cores();
+    let slots = config
+        .vcpu_slots
+        .filter(|_| !config.has_broken_args)
+        .map(VcpuSlots::count);
+    match slots {
+        Some(slots) if config.plugged_vcpus() > slots || config.numa && most > slots => {
+            return refused(format!(
+                "it has more cores than the {slots} vCPU slots in args"
+            ));
+        }
+        None if config.plugged_vcpus() > most => {
+            return refused(format!("vcpus is more than sockets × cores ({most})"));
+        }
+        _ => {}
     }
     if most > VCPUS_MAX {
         return unknown(format!(
@@ -196,19 +213,25 @@ fn cpu_hotplug(config: &VmConfig, node: StartNode) -> Option<Obstacle> {
 /// Proxmox VE plugs each vCPU with the model and the topology of the configuration. Options in `args` come last and
 /// override these, so that the plugged vCPUs do not match ("invalid CPU type", "APIC ID … exists").
 fn cpu_args(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
-    let option = argument_against_cpu_hotplug(config)?;
-    unknown(format!(
-        "args sets -{option}, which is incompatible with vCPU hotplug"
-    ))
+    let names = ["cpu", "smp", "machine", "M", "accel", "numa", "readconfig"];
+    let option = config.args.first_of(&names)?;
+    plugs(config, Hotplug::Cpu)
+        .then(|| format!("args sets -{option}, which is incompatible with vCPU hotplug"))
+        .and_then(unknown)
 }
 
-/// The option in `args` that does not go with the CPU hotplug of `config`, if there is one.
-pub fn argument_against_cpu_hotplug(config: &VmConfig) -> Option<&'static str> {
-    let names = ["cpu", "smp", "machine", "M", "accel", "numa", "readconfig"];
-    config
-        .args
-        .first_of(&names)
-        .filter(|_| plugs(config, Hotplug::Cpu))
+/// With CPU hotplug, Proxmox VE adds each vCPU but the first as a device. Our slots can lack its socket, or have it filled.
+fn devices_in_slots(config: &VmConfig, _: StartNode) -> Option<Obstacle> {
+    let slots = config.vcpu_slots?;
+    let vcpus = config.vcpus.unwrap_or(config.all_cores());
+    let last_fitting = if slots.filling == Filling::All {
+        1
+    } else {
+        config.cores
+    };
+    (plugs(config, Hotplug::Cpu) && vcpus > last_fitting)
+        .then_some("`cpu` in hotplug does not go with the vCPU slots in args")
+        .and_then(refused)
 }
 
 fn memory_args(config: &VmConfig, _: StartNode) -> Option<Obstacle> {

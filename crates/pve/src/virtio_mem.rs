@@ -30,8 +30,8 @@ pub struct Device {
     maxmem: Mib,
     /// The most that can be plugged.
     pub size: Mib,
-    /// The queues of each virtio disk. QEMU takes their number from `-smp`, and with CPU hotplug, Proxmox VE passes `-smp 1`
-    /// (QemuServer.pm:3386). A disk's own number has precedence.
+    /// The queues of each virtio disk, which versions 0.7 and 0.8 have written beside the device. QEMU must get the same words
+    /// for as long as the VM runs.
     pub queues: Option<u32>,
 }
 
@@ -197,9 +197,13 @@ impl Device {
             .then_some(narrow)
     }
 
+    /// The device without its queues, for a VM whose vCPU slots have their own.
     #[must_use]
-    pub(crate) fn with_queues(self, queues: Option<u32>) -> Self {
-        Self { queues, ..self }
+    pub fn without_queues(self) -> Self {
+        Self {
+            queues: None,
+            ..self
+        }
     }
 
     fn address(self) -> Mib {
@@ -236,18 +240,7 @@ impl Device {
                 ' ',
             ),
         };
-        let (before, after) = args.split_once(&device.to_string())?;
-        let rest = format!("{before}{}", after.trim_start());
-        (after.is_empty() || after.starts_with(' ')).then(|| (device, rest.trim_end().to_owned()))
-    }
-
-    /// `args` with `device` in place of our earlier one; `None` if nothing is left. It comes first, so that no quote of the admin can
-    /// change its meaning.
-    pub fn replaced_in(args: Option<&str>, device: Option<Self>) -> Option<String> {
-        let args = args.unwrap_or_default();
-        let rest = Self::find(args).map_or_else(|| args.to_owned(), |(_, rest)| rest);
-        let device = device.map(|device| device.to_string()).unwrap_or_default();
-        Some(format!("{device} {rest}").trim().to_owned()).filter(|args| !args.is_empty())
+        Some((device, crate::args::without(args, &device.to_string())?))
     }
 }
 
@@ -324,16 +317,26 @@ mod tests {
     fn the_arguments_of_the_admin_survive_each_change() {
         let [small, large] = [4000, 8192].map(|growth| device("memory: 4096", growth, 46).unwrap());
         assert_eq!(small.size, Mib(4096));
-        let large = large.with_queues(Some(4));
+        let large = Device {
+            queues: Some(4),
+            ..large
+        };
+        let replaced_in = |args: Option<&str>, virtio_mem| {
+            crate::OwnArgs {
+                virtio_mem,
+                vcpu_slots: None,
+            }
+            .written_to(args)
+        };
         for own in [None, Some("-fw_cfg 'name=opt/a,string=b  c' -no-hpet")] {
-            let first = Device::replaced_in(own, Some(small));
-            let second = Device::replaced_in(first.as_deref(), Some(large)).unwrap();
+            let first = replaced_in(own, Some(small));
+            let second = replaced_in(first.as_deref(), Some(large)).unwrap();
             let config = VmConfig::parse(&format!("memory: 4096\nostype: l26\nargs: {second}"));
             assert_eq!(
                 (config.virtio_mem, conflict(&config, NODE)),
                 (Some(large), None)
             );
-            assert_eq!(Device::replaced_in(Some(&second), None).as_deref(), own);
+            assert_eq!(replaced_in(Some(&second), None).as_deref(), own);
         }
         assert_eq!(Device::find(&format!("{small},node=1")), None);
     }

@@ -204,7 +204,7 @@ impl Assessor {
         if managed && reading.guest.kind == GuestKind::Qemu {
             let next = config.next();
             cpu.ceiling_is_pending =
-                next.max_vcpus() > config.max_vcpus() && next.plugged_vcpus() < next.max_vcpus();
+                next.most_vcpus() > config.most_vcpus() && next.plugged_vcpus() < next.most_vcpus();
             memory.ceiling_is_pending = (next.memory > config.memory
                 && next.memory_given() < next.memory)
                 || next.configured_options().virtio_mem > config.configured_options().virtio_mem;

@@ -7,7 +7,7 @@ use vm_autoscale_model::{
 };
 use vm_autoscale_pve::advice::growth_range;
 use vm_autoscale_pve::{
-    Hotplug, Hugepages, Ladder, Methods, StartNodes, TargetSize, VmConfig, advise,
+    Hotplug, Hugepages, Ladder, Methods, StartNodes, TargetSize, VmConfig, advice_for,
 };
 
 /// A guest on its node.
@@ -95,7 +95,7 @@ impl Resize<'_> {
         );
         // A guest is starved of memory only if its balloon driver reports. `prepare` checks that it is the one of Linux.
         let next = next.as_linux();
-        let prepared = advise(&next, &places, wish, methods).applied_to(&next);
+        let prepared = advice_for(&next, &places, wish, methods).applied_to(&next);
         let range = growth_range(&prepared, &places, wish, methods);
         match size {
             Amount::Cpu(_) => range.cpu.is_some_and(|span| span.most > span.least),
@@ -108,7 +108,7 @@ impl Resize<'_> {
     /// Whether `prepare` would give the VM a balloon device.
     pub(crate) fn can_get_balloon(&self, own: &VmSettings, configured: &ConfiguredOptions) -> bool {
         let next = self.config.next_as_configured(configured);
-        let advice = advise(
+        let advice = advice_for(
             &next,
             &self.places(),
             self.present_size(configured),

@@ -9,7 +9,7 @@ use crate::cli::words::{number, ranges};
 use vm_autoscale_api::Prepared;
 use vm_autoscale_api::text::prepared::{self, additions, gain, remarks, waits};
 use vm_autoscale_model::present::{counted, how_to_begin, power_cycle_due};
-use vm_autoscale_model::{Amount, DeflateOnOom, Span, Start, VmId};
+use vm_autoscale_model::{Amount, Span, Start, VmId};
 
 pub(super) fn of_one(args: &Args, prepared: &Prepared) -> String {
     let mut text = prepared::text(args.flags(), prepared);
@@ -91,10 +91,8 @@ fn state(prepared: &Prepared) -> String {
         Start::Unknown => "may not start".to_owned(),
         _ if is_undo && !prepared.done => "nothing to undo".to_owned(),
         _ if prepared.has_changes() && !prepared.done => {
-            let set = prepared.set.iter().map(|setting| setting.option.as_str());
-            let args = (prepared.deflate_on_oom == DeflateOnOom::Added
-                || prepared.virtio_mem.is_some())
-            .then_some("args");
+            let set = prepared.set.iter().map(|setting| setting.target().0);
+            let args = prepared.changes_args().then_some("args");
             format!("to set: {}", main_options(set.chain(args).collect()))
         }
         _ if waits(prepared) => format!(

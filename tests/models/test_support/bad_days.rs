@@ -108,6 +108,7 @@ impl Node {
             vm,
             mib_per_s,
             balloon_mib,
+            last_vcpu: 0,
         });
         self.await_boot(vm);
     }

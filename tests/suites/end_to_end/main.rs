@@ -58,6 +58,7 @@ mod shared;
 use vm_autoscale_support as support;
 mod true_state;
 mod upgrade;
+mod vcpu_slots;
 mod virtio_mem;
 mod virtio_mem_guests;
 mod visits;

@@ -1,7 +1,8 @@
 // Strikes one call with which the agent leaves its process: a command, a file of /etc/pve, a write to a disk. The test
 // loads this library into the agent (LD_PRELOAD). STRIKE is the number of the call and what happens to it: `7 fail`
 // returns an error, `7 kill` lets the call take effect and ends the agent. STRIKE_ROOT is the root of the node, under
-// which calls count. The struck call is written to var/lib/pve-sim/struck there.
+// which calls count. The struck call is written to var/lib/pve-sim/struck there. With STRIKE_STEPS, only the steps of a
+// plug count: the replacement of a VM's file, and a command for a device in its monitor.
 
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -14,6 +15,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/socket.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -23,6 +25,7 @@ enum way { PASSES, FAILS, IS_LAST };
 
 static char root[4096];
 static long strikes;
+static int only_steps;
 static enum way way;
 static atomic_long calls;
 
@@ -32,10 +35,13 @@ __attribute__((constructor)) static void begin(int argc, char **argv) {
   if (argc < 1 || !strstr(argv[0], "vm-autoscale") || !strike || !under) return;
   snprintf(root, sizeof root, "%s/", under);
   strikes = atol(strike);
+  only_steps = getenv("STRIKE_STEPS") != NULL;
   way = strstr(strike, "kill") ? IS_LAST : FAILS;
 }
 
 static enum way next(const char *call, const char *path) {
+  int is_step = !strcmp(call, "send") || (!strcmp(call, "rename") && strstr(path, "/qemu-server/"));
+  if (only_steps && !is_step) return PASSES;
   if (!strikes || strncmp(path, root, strlen(root)) || atomic_fetch_add(&calls, 1) + 1 != strikes) return PASSES;
   char struck_file[8192];
   snprintf(struck_file, sizeof struck_file, "%svar/lib/pve-sim/struck", root);
@@ -81,4 +87,9 @@ int fdatasync(int file) {
   snprintf(link, sizeof link, "/proc/self/fd/%d", file);
   readlink(link, path, sizeof path - 1);
   MAKE(int, path, EIO, -1, REAL(fdatasync)(file));
+}
+
+ssize_t send(int socket, const void *bytes, size_t count, int flags) {
+  const char *path = only_steps && memmem(bytes, count, "\"device_", 8) ? root : "";
+  MAKE(ssize_t, path, EIO, -1, REAL(send)(socket, bytes, count, flags));
 }

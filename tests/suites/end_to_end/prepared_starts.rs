@@ -38,41 +38,13 @@ fn an_edit_is_repaired_without_waiting_for_a_tick() {
     daemon.says("it manages 1 guest");
     qm(&node, "stop 101");
     qm(&node, "clone 101 130");
-    qm(&node, "set 130 --cores 1");
-    eventually("the clone starts", || {
-        node.qm(["start", "130"]).code == Some(0)
+    qm(&node, "set 130 --numa 1 --sockets 2 --cores 3");
+    eventually("the slots of the clone have its cores", || {
+        node.conf(130).contains("cores=3,")
     });
-    assert_eq!(config(&node, 130).plugged_vcpus(), 1);
-
-    qm(&node, "set 101 --args=-cpu\thost,kvm=off");
-    eventually("the VM starts", || {
-        node.qm(["start", "101"]).code == Some(0)
-    });
-    assert_eq!(config(&node, 101).plugged_vcpus(), 2);
-}
-
-/// Prints how many starts succeed right after `qm set --cores 1`, for each start-up time of the command.
-#[test]
-#[ignore = "a measurement: see docs/dev/preparation.md"]
-fn starts_right_after_an_edit() {
-    let (node, _daemon) = prepared();
-    qm(&node, "stop 101");
-    let mut clones = 200..;
-    for startup_s in [0.75, 0.36, 0.0] {
-        node.write(
-            "var/lib/pve-sim/delays.yaml",
-            &format!("{{speed: 1, startup_s: {startup_s}}}"),
-        );
-        let starts = |clone: &u32| {
-            qm(&node, &format!("clone 101 {clone}"));
-            qm(&node, &format!("set {clone} --cores 1"));
-            let has_started = node.qm(["start", &clone.to_string()]).code == Some(0);
-            qm(&node, &format!("stop {clone}"));
-            has_started
-        };
-        let count = clones.by_ref().take(20).filter(starts).count();
-        println!("start-up of {startup_s} s: {count} of 20 VMs start");
-    }
+    qm(&node, "start 130");
+    node.await_boot(130);
+    assert_eq!(node.vm(130).vcpus, 6);
 }
 
 #[test]
@@ -111,7 +83,7 @@ fn a_grown_vm_boots_with_its_configured_vcpus_and_takes_the_cores_of_a_playbook(
     node.set_load(101, |load| load.cpu = Curve::Constant(3.8));
     eventually("the VM has grown, but not for its next start", || {
         let config = config(&node, 101);
-        (config.vcpus, config.next().vcpus) == (Some(4), Some(2))
+        (config.vcpus, config.next().vcpus) == (Some(4), None)
     });
     let found = node.agent(["doctor", "101"]).stdout;
     assert!(found.contains("no fault found"), "{found}");
@@ -124,17 +96,16 @@ fn a_grown_vm_boots_with_its_configured_vcpus_and_takes_the_cores_of_a_playbook(
 }
 
 #[test]
-fn a_grown_vm_that_the_dialog_resizes_boots_with_that_size_and_not_with_its_new_ceiling() {
+fn a_grown_vm_that_the_dialog_resizes_boots_with_that_size() {
     let (node, daemon) = prepared();
     node.set_load(101, |load| load.cpu = Curve::Constant(3.8));
     daemon.says("vCPUs 2 → 4");
     node.set_load(101, |load| load.cpu = Curve::Constant(0.2));
     qm(&node, "set 101 --cores 4 --delete vcpus");
-    daemon.says("CPU can reach 4 of the 8 cores");
     qm(&node, "reboot 101");
     node.await_boot(101);
     daemon.says("CPU can reach the 8 cores");
-    assert_eq!((config(&node, 101).vcpus, node.vm(101).vcpus), (Some(4), 4));
+    assert_eq!((config(&node, 101).vcpus, node.vm(101).vcpus), (None, 4));
 }
 
 #[test]
@@ -155,7 +126,7 @@ fn each_clone_of_a_template_gets_the_percentages_of_its_own_size() {
         eventually("the clone is prepared for its size", || {
             let config = config(&node, id);
             let growth = config.virtio_mem.map(|device| device.size.0);
-            (config.plugged_vcpus(), config.cores) == (cores, 2 * cores) && growth >= Some(memory)
+            (config.plugged_vcpus(), config.cores) == (cores, cores) && growth >= Some(memory)
         });
         let line = format!("the {} GiB that you allow", 2 * memory / 1024);
         let found = node.agent(["doctor", &id.to_string(), "--all"]).stdout;

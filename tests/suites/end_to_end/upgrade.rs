@@ -230,7 +230,7 @@ fn all_that_a_release_stored_opens() {
                     .iter()
                     .all(|file| fs::read_to_string(file).is_ok_and(|json| json.contains(text)))
             };
-            has("prepared", r#""format":2"#) && has("vms", r#""intents":{"#)
+            has("prepared", r#""format":3"#) && has("vms", r#""intents":{"#)
         });
         let status = run_json(&node, "status").json();
         assert_eq!(status["vms"][0]["cpu"]["outcome"], "applied", "{status:#}");

@@ -333,31 +333,20 @@ fn an_option_that_does_not_go_with_the_device_takes_it_out_before_the_next_start
 }
 
 #[test]
-fn a_ceiling_stays_with_auto_and_each_method_converts_with_one_power_cycle() {
-    let node = Node::with([stock()]);
-    node.write_config(&with_method("balloon"));
+fn a_ceiling_stays_until_the_admin_replaces_it_as_the_manual_says() {
+    let node = Node::with([stock().memory(8192).balloon(4096).set("shares", 0)]);
+    node.write_config(FILE);
     let daemon = node.daemon();
-    let power_cycle = |memory: &str, device: bool| {
-        eventually("the options are pending", || {
-            next(&node, "memory").unwrap() == memory && has_device(&node) == device
-        });
-        node.qm(["reboot", "101"]).succeeded();
-        node.await_boot(101);
-    };
-    power_cycle("12288", false);
-    reload(&node, &daemon, &FILE.replace("300%", "400%"));
-    power_cycle("16384", false);
+    daemon.says("memory can reach 8 of the 12 GiB that you allow");
+    assert!(!has_device(&node));
 
-    reload(&node, &daemon, &with_method("virtio-mem"));
-    power_cycle("4096", true);
-    assert_eq!(
-        [next(&node, "balloon"), next(&node, "shares")],
-        [None, None]
-    );
+    node.qm("set 101 --memory 4096 --delete balloon,shares".split(' '))
+        .succeeded();
+    eventually("the device is pending", || has_device(&node));
+    node.qm(["reboot", "101"]).succeeded();
+    node.await_boot(101);
+    assert_eq!(next(&node, "memory").unwrap(), "4096");
     node.await_test_of_virtio_mem();
-
-    reload(&node, &daemon, &with_method("balloon"));
-    power_cycle("12288", false);
 }
 
 #[test]

@@ -67,7 +67,7 @@ fn a_container_grows_during_its_backup_and_the_file_follows_afterwards() {
 }
 
 #[test]
-fn a_ceiling_is_lowered_until_it_fits_and_doctor_warns_when_it_has_ceased_to() {
+fn the_advised_ceiling_fits_and_doctor_warns_when_it_has_ceased_to() {
     let neighbour = |id| Vm::stock(id).memory(8192);
     let vms = [Vm::stock(101).memory(4096), neighbour(102)];
     let node = Node::shaped(|scenario| scenario.node.memory_mib = 24 * 1024, vms);
@@ -75,10 +75,9 @@ fn a_ceiling_is_lowered_until_it_fits_and_doctor_warns_when_it_has_ceased_to() {
     let daemon = node.daemon();
     daemon.eventually("the agent has decided", |state| state["vms"].is_array());
     let run = node.agent(["prepare", "101", "--deflate-on-oom", "--yes"]);
-    assert!(
-        run.stdout.contains("other guests of this node need"),
-        "{run:?}"
-    );
+    let (_, command) = run.stdout.split_once("`qm ").unwrap();
+    let (command, _) = command.split_once('`').unwrap();
+    node.qm(command.split(' ')).succeeded();
     node.qm(["reboot", "101"]).succeeded();
     node.await_boot(101);
     let ceiling = node.vm(101).memory_mib;

@@ -43,29 +43,6 @@ fn boot(turn: &Turn, vm: &Vm, memory: &str) -> ((u64, u64), Vm) {
 
 #[test]
 #[ignore = "needs QEMU, busybox, cpio and a kernel in target/guest"]
-fn a_guest_with_four_times_its_memory_as_the_ceiling_loses_nothing() {
-    let turn = turn();
-    let vm = Vm::new(101)
-        .without_hotplug()
-        .without("balloon")
-        .cores(1)
-        .memory(1024);
-    let (before, prepared) = boot(&turn, &vm, "{max: 400%, method: balloon}");
-    assert!(
-        prepared.config().contains("memory: 4096\n"),
-        "{}",
-        prepared.config()
-    );
-    let (after, _) = boot(&turn, &prepared, "{max: 400%, method: balloon}");
-    println!("CPUs and MiB: {before:?}, then {after:?}");
-    assert!(
-        after.0 == before.0 && after.1 >= before.1,
-        "{before:?} {after:?}"
-    );
-}
-
-#[test]
-#[ignore = "needs QEMU, busybox, cpio and a kernel in target/guest"]
 fn an_auto_ballooned_guest_that_leaves_dimms_offline_boots_as_before() {
     let turn = turn();
     let vm = Vm::new(101)

@@ -29,12 +29,6 @@ fn assert_lacks(name: &str, kinds: &[Kind]) {
     }
 }
 
-/// A tool deletes `shares` in a released VM, pvestatd raises the VM to its ceiling, and a second release follows.
-#[test]
-fn a_repair_of_shares_takes_back_what_auto_ballooning_gave() {
-    assert_lacks("shares-deleted-after-release", &[Kind::CommandOvercommits]);
-}
-
 /// The growth of a neighbour holds the node above the target of pvestatd, which shrinks the VM while it needs most of its memory.
 #[test]
 fn an_auto_ballooned_vm_gets_its_memory_back_during_a_pause_beside_growth() {
@@ -60,7 +54,6 @@ fn an_edit_during_a_shrink_squeezes_no_guest() {
     assert_lacks("old-values-during-a-shrink", &[Kind::EditSqueezes]);
 }
 
-/// The node has the configured sizes, and lacks 9 MiB for the overhead of a ceiling.
 #[test]
 fn a_release_does_not_wait_for_less_than_a_step_of_the_balloon() {
     assert_lacks(
@@ -90,12 +83,6 @@ fn an_opted_out_vm_keeps_the_memory_that_it_has_taken_from_its_balloon() {
 }
 
 #[test]
-fn an_opted_out_vm_with_an_edited_ceiling_keeps_its_prepared_size_and_gets_a_warning() {
-    let kinds = [Kind::OptedOutStaysReduced, Kind::EditWithoutWarning];
-    assert_lacks("ceiling-edited-after-opt-out", &kinds);
-}
-
-#[test]
 fn a_small_vm_has_its_configured_size_after_an_undo_and_a_release() {
     for name in ["small-vm-lacks-its-margin", "small-vm-grown-before-undo"] {
         assert_lacks(name, &[Kind::GuestKeepsMore]);
@@ -105,13 +92,10 @@ fn a_small_vm_has_its_configured_size_after_an_undo_and_a_release() {
 /// The VM still needs its memory at the first release, and `rightsize` has left a `balloon` pending.
 #[test]
 fn a_second_release_takes_the_memory_of_a_grown_vm_back() {
-    let kinds = [Kind::GuestKeepsMore, Kind::UnmanagedKeepsCeiling];
-    assert_lacks("grown-vm-released-with-pending-size", &kinds);
-}
-
-#[test]
-fn the_overhead_of_a_higher_ceiling_waits_for_the_power_cycle() {
-    assert_lacks("ceiling-raised-on-full-node", &[Kind::CommandOvercommits]);
+    assert_lacks(
+        "grown-vm-released-with-pending-size",
+        &[Kind::GuestKeepsMore],
+    );
 }
 
 #[test]

@@ -259,31 +259,19 @@ fn days_with_databases_pass_the_gate() {
 #[test]
 fn days_with_resizes_clones_and_restores_pass_the_gate() {
     let days = for_all_seeds(|seed| {
-        let (headings, day) = if seed.is_multiple_of(2) {
-            (
-                ["administered", "ceiling, admin."],
-                generate::administered_day(seed),
-            )
+        let (heading, day) = if seed.is_multiple_of(2) {
+            ("administered", generate::administered_day(seed))
         } else {
-            (["edited", "ceiling, edited"], generate::edited_day(seed))
+            ("edited", generate::edited_day(seed))
         };
-        let days = headings
-            .into_iter()
-            .zip([generate::with_virtio_mem(&day), day]);
-        Vec::from_iter(days.map(|(heading, day)| {
-            let run = run(&day);
-            (heading, day, run)
-        }))
+        let day = generate::with_virtio_mem(&day);
+        let run = run(&day);
+        (heading, day, run)
     });
     check(
         "Days with resizes, clones and restores, and days with other edits",
-        &[
-            "administered",
-            "edited",
-            "ceiling, admin.",
-            "ceiling, edited",
-        ],
-        &Vec::from_iter(days.into_iter().flatten()),
+        &["administered", "edited"],
+        &days,
     );
 }
 

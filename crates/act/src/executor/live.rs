@@ -378,7 +378,7 @@ impl Executor {
         let setter = self.setter(kind);
         let floor = setter.floors.hold(vm);
         let record = async {
-            if kind == GuestKind::Qemu {
+            if kind == GuestKind::Qemu && update != FileUpdate::FollowVcpus {
                 let checked = setter.check_lines(vm).await;
                 checked.map_err(OutcomeCause::from_error)?;
             }
@@ -392,6 +392,9 @@ impl Executor {
             new_baseline = authorization.new_baseline;
             let option = match update {
                 FileUpdate::StopAutoBallooning => vec![("shares", "0".to_owned())],
+                FileUpdate::FollowVcpus => {
+                    return self.qemu.lock_vcpus(vm).await?.write_present().await;
+                }
                 FileUpdate::DeleteMinimum
                 | FileUpdate::RestoreBalloon
                 | FileUpdate::RestoreVcpus => {

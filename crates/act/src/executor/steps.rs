@@ -11,7 +11,7 @@ use crate::restore::RestoreError;
 use vm_autoscale_cluster::restore::SetCommand;
 use vm_autoscale_cluster::{Denied, Mounted, Occasion, OwnedConfig};
 use vm_autoscale_model::{
-    GuestKind, LiveSize, Method, Mib, OutcomeCause, ReleaseWarning, Setting, VmId,
+    GuestKind, LiveSize, Method, Mib, OutcomeCause, ReleaseWarning, Setting, SizeOption, VmId,
 };
 use vm_autoscale_plans::{Step, StepResult, dimms_missing};
 use vm_autoscale_pve::{QemuProcess, VmConfig};
@@ -39,6 +39,14 @@ impl Executor {
                 let done = (commands.iter()).filter(|done| !done.memory().is_some_and(was_kept));
                 result.commands = done.map(|done| done.command(kind, vm)).collect();
             }
+            Step::RestoreVcpus(count) => match self.qemu.lock_vcpus(vm).await?.set(*count).await {
+                CommandResult::NothingSet(why) => return Err(why.into()),
+                CommandResult::Returned => {}
+                _ => result.warnings.push(ReleaseWarning::Pending(
+                    vm,
+                    SizeOption::Vcpus.name().to_owned(),
+                )),
+            },
             Step::RaiseBalloon(size) | Step::LowerBalloon(size) => {
                 let live = LiveSize {
                     vm,

@@ -24,6 +24,9 @@ pub fn text(flags: Flags, prepared: &Prepared) -> String {
     for (setting, why) in prepared.set.iter().zip(&prepared.reasons) {
         text += &format!("  {} {}: {why}\n", setting.option, setting.value);
     }
+    if let Some(count) = prepared.vcpu_slots {
+        text += &format!("  args: {count} slots for vCPUs; `cores` stays as it is\n");
+    }
     match prepared.virtio_mem {
         Some(VirtioMemChange::Added) => {
             text += "  args: a virtio-mem device, which adds memory while the VM runs\n"
@@ -66,7 +69,9 @@ fn headline(prepared: &Prepared) -> String {
         (Some(_), _) => format!("{guest} has nothing to undo: no change by prepare is recorded."),
         (_, Some(command)) if prepared.done => format!("done: {command}"),
         (_, Some(command)) => command.clone(),
-        _ if prepared.virtio_mem.is_some() => format!("{guest} gets other args."),
+        _ if prepared.virtio_mem.is_some() || prepared.vcpu_slots.is_some() => {
+            format!("{guest} gets other args.")
+        }
         _ if prepared.has_changes() => format!("{guest} gets deflate-on-oom."),
         _ if prepared.kind == GuestKind::Lxc => {
             format!("{guest} is a container; its limits can change without preparation.")
@@ -106,10 +111,6 @@ pub fn remarks(prepared: &Prepared) -> impl Iterator<Item = (&'static str, Strin
             "see `vm-autoscale prepare --help`".to_owned(),
         )
     });
-    let self_sizing = raises_memory_ceiling(prepared).then(|| {
-        let recipe = "see \"Programs that size themselves\" in `man vm-autoscale-ceiling`";
-        ("Java and databases", recipe.to_owned())
-    });
     let device = (prepared.virtio_mem == Some(VirtioMemChange::Added))
         .then(|| ("virtio-mem", VIRTIO_MEM_COSTS.join(". Also, ")));
     let warnings = prepared.warnings.iter().map(|why| ("Warning", why.clone()));
@@ -118,19 +119,7 @@ pub fn remarks(prepared: &Prepared) -> impl Iterator<Item = (&'static str, Strin
         .chain(unknown)
         .chain(costs)
         .chain(device)
-        .chain(self_sizing)
         .chain(kept)
-}
-
-/// Whether the VM will start with a balloon below a new `memory`. Memory hotplug sets no `balloon`, or sets it to `memory`.
-fn raises_memory_ceiling(prepared: &Prepared) -> bool {
-    let value = |option: &str| {
-        let mut set = prepared.set.iter();
-        set.find(|setting| setting.option.as_str() == option)
-            .map(|setting| &setting.value)
-    };
-    let both = value("memory").zip(value("balloon"));
-    both.is_some_and(|(memory, balloon)| memory != balloon)
 }
 
 /// The paragraphs on deflate-on-oom and Terraform.
@@ -152,18 +141,6 @@ pub fn additions(flags: Flags, guests: &[Prepared]) -> String {
         if !flags.terraform && !is_due {
             continue;
         }
-        let (vm, is_unprepared) = (guest.vmid, guest.has_changes() && !guest.done);
-        if guest.kind == GuestKind::Qemu && (is_unprepared || waits(guest)) {
-            let prepare = if is_unprepared {
-                format!("`vm-autoscale prepare {vm} --yes`, ")
-            } else {
-                String::new()
-            };
-            text += &format!(
-                "\n# In this order: {prepare}`qm reboot {vm}`, and only then\n\
-                 # apply these lines. An earlier apply gives the VM all cores and no more memory.\n"
-            );
-        }
         for (resource, lines) in &guest.terraform.resources {
             text += &format!(
                 "\n# {} {} in Terraform, as {resource}\n{lines}",
@@ -171,7 +148,7 @@ pub fn additions(flags: Flags, guests: &[Prepared]) -> String {
             );
         }
         if guest.kind == GuestKind::Qemu {
-            text += "# Telmate's provider deletes `shares: 0` with each update; the agent of a managed\n# VM sets it again. The lines ignore tags: opt in with select.vms.\n";
+            text += "# The lines ignore tags: opt in with select.vms.\n";
         }
         text += "\n";
     }

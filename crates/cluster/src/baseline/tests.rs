@@ -171,18 +171,6 @@ fn vcpus_are_compared_by_their_number_where_they_were_not_set() {
 }
 
 #[test]
-fn with_more_cores_on_request_the_configured_vcpus_stay() {
-    let mut baseline = Baseline::new(settings(""));
-    baseline.record_intent(&settings(""), &set(&[("vcpus", "2")]), NOW);
-    baseline.accept_configuration(&settings("vcpus: 2\n"), &[], NOW);
-    baseline.adopt_configured_options(&settings("vcpus: 2\n"), &["cores", "hotplug"]);
-    assert_eq!(baseline.own.vcpus, Some(8));
-    // If the request contains `vcpus`, this value counts.
-    baseline.adopt_configured_options(&settings("vcpus: 2\n"), &["cores", "vcpus"]);
-    assert_eq!(baseline.own.vcpus, Some(2));
-}
-
-#[test]
 fn a_snapshot_or_a_backup_brings_values_of_the_agent_back() {
     let mut baseline = growing();
     baseline.accept_configuration(&settings("vcpus: 6\n"), &[], NOW);

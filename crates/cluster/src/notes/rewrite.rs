@@ -133,7 +133,7 @@ impl Rewrite {
 }
 
 /// The configuration `text` of a guest with the shared data `facts`, as it must be at `occasion`.
-fn text_for(
+pub(crate) fn text_for(
     mut facts: VmFacts,
     text: &str,
     occasion: &Occasion,

@@ -81,6 +81,22 @@ pub(crate) fn upkeep(
         let vm = grant.standing().vm;
         upkeep.file_updates.push((vm, FileUpdate::RestoreVcpus));
     }
+    for LiveGuest { vm, .. } in guests {
+        let differs = vm
+            .cpu
+            .vcpus
+            .get()
+            .is_some_and(|plugged| plugged != vm.cpu.configured);
+        let is_idle =
+            vm.running_changes.is_empty() && changes.iter().all(|change| change.vm != vm.id);
+        if vm.configured_options.has_vcpu_slots
+            && differs
+            && is_idle
+            && gates::blocked(vm, snapshot).is_none()
+        {
+            upkeep.file_updates.push((vm.id, FileUpdate::FollowVcpus));
+        }
+    }
     upkeep
 }
 
@@ -93,7 +109,9 @@ fn size_after(update: FileUpdate, vm: &VmView) -> Mib {
             .balloon
             .unwrap_or(vm.memory.configured),
         FileUpdate::DeleteMinimum => vm.memory.configured,
-        FileUpdate::StopAutoBallooning | FileUpdate::RestoreVcpus => size_at_start(vm),
+        FileUpdate::StopAutoBallooning | FileUpdate::RestoreVcpus | FileUpdate::FollowVcpus => {
+            size_at_start(vm)
+        }
     }
 }
 

@@ -40,6 +40,6 @@ pub use reason::Tone;
 pub use rule::{adaptive_rule, cache_rule};
 pub use scaling_range::{overridden_by_manage, stay_released, stays_released};
 pub use text::{counted, span};
-pub use vcpus::{ADD_UDEV_RULE, CPU_LIMIT_COSTS, cpu_limit_offer, offline_vcpus};
+pub use vcpus::{ADD_UDEV_RULE, CPU_LIMIT_COSTS, VCPU_SLOTS_COST, cpu_limit_offer, offline_vcpus};
 pub use virtio_mem::VIRTIO_MEM_COSTS;
 pub use way_to_a_range::{CONFIG_FILE, how_to_begin, range_command, range_section};

@@ -71,8 +71,7 @@ impl ScalingRange {
             ),
             Hindrance::CeilingTooHigh => format!(
                 "{resource} has a ceiling that no longer fits this node: the VM can take so much without asking, at a boot or by \
-                 deflate-on-oom, that the node's OOM killer ends a guest. Migrate a VM, or run `vm-autoscale prepare {vm} --undo` and \
-                 {prepare} for a ceiling that fits."
+                 deflate-on-oom, that the node's OOM killer ends a guest. Migrate a VM, or lower the ceiling with `qm set {vm} --memory MIB`."
             ),
             Hindrance::NodeLacksMemory {
                 most,

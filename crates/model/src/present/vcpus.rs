@@ -31,3 +31,7 @@ pub fn offline_vcpus(vm: VmId, is_windows: bool) -> String {
         cpu_limit_offer(vm)
     )
 }
+
+/// The disadvantage of the slots for vCPUs in `args`.
+pub const VCPU_SLOTS_COST: &str =
+    "only root@pam can change the preparation, and the VM cannot migrate to another cluster";

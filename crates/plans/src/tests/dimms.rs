@@ -1,6 +1,6 @@
 //! The options of a Windows VM of 4 GiB that grows by DIMMs.
 
-use vm_autoscale_model::{Correction, CpuMethod};
+use vm_autoscale_model::{CpuMethod, DimmsUndone};
 use vm_autoscale_pve::Hotplug;
 
 use super::proxmox::ORIGINAL;
@@ -9,9 +9,7 @@ use super::*;
 impl Node {
     fn windows(more: &str) -> Self {
         let config = ORIGINAL.replace("l26", "win11") + more;
-        let mut this = Self::with_range(&config, 64).with_method(MemoryMethod::Dimm);
-        this.places.here.limits.address_bits = Some(46);
-        this
+        Self::with_range(&config).with_method(MemoryMethod::Dimm)
     }
 
     /// A running VM with the admin's memory hotplug, which the agent has raised to 6 GiB.
@@ -151,17 +149,14 @@ fn a_boot_without_the_dimms_undoes_only_the_memory_options_until_a_command_sets_
 
     node.vm_readings().offline = Some(Mib(3072));
     let (command, _) = node.run(Prepare::automatic(vm(), Due::Correction, false));
-    assert_eq!(
-        command.corrections,
-        [Correction::DimmsUndone { has: Mib(1024) }]
-    );
+    assert_eq!(command.dimms_undone, Some(DimmsUndone { has: Mib(1024) }));
     node.settle();
     node.power_cycle();
     node.vm_readings().offline = Some(Mib::ZERO);
     node.settle();
     let lines = node.guest().lines;
-    let options = ["hotplug", "numa", "cores"].map(|name| lines.at_next_start(name));
-    assert_eq!(options, [None, None, Some("4")]);
+    let options = ["hotplug", "numa", "cpulimit"].map(|name| lines.at_next_start(name));
+    assert_eq!(options, [None, None, Some("2")]);
 
     node.run(Prepare::new(PrepareOrder::for_limits(vm()), false));
     assert!(node.gets_dimms());

@@ -11,6 +11,10 @@ use super::proxmox::ORIGINAL;
 use super::*;
 use Event::{Balloon, PowerCycle, Prepare, Rightsize, UndoPrepare, UndoRightsize};
 
+/// The VM with a ceiling of the admin.
+const HELD: &str =
+    "balloon: 4096\ncores: 2\nmemory: 8192\nostype: l26\nshares: 0\ntags: autoscale\n";
+
 const SMALLER: Amount = Amount::Memory(Mib(2048));
 const LARGER: Amount = Amount::Memory(Mib(5120));
 const MORE_CORES: Amount = Amount::Cpu(Cores::whole(3));
@@ -29,7 +33,7 @@ enum Event {
 
 impl Node {
     fn after(config: &str, events: &[Event]) -> Self {
-        let node = Self::with_range(config, 64);
+        let node = Self::with_range(config);
         for event in events {
             node.apply(*event, events);
         }
@@ -67,7 +71,7 @@ impl Node {
             .sizes(resource)[1]
     }
 
-    fn rightsized(&self) -> Option<Rightsized> {
+    pub(super) fn rightsized(&self) -> Option<Rightsized> {
         self.guest().preparation(&self.files).unwrap().rightsized()
     }
 }
@@ -147,6 +151,7 @@ fn a_reduced_vm_gets_the_new_configured_size_and_the_agent_sees_no_edit_by_hand(
     for (config, start) in [
         (ORIGINAL, &[][..]),
         (&auto, &[]),
+        (HELD, &[]),
         (ORIGINAL, &[Prepare, PowerCycle]),
     ] {
         let start = [start, &[Balloon(3500)]].concat();
@@ -157,9 +162,9 @@ fn a_reduced_vm_gets_the_new_configured_size_and_the_agent_sees_no_edit_by_hand(
                 // This is what a release restores.
                 let configured = node.guest().configured;
                 if is_resized(&past) {
-                    let overhead = configured.most_memory().as_f64() - size.value();
-                    assert!(
-                        (0.0..256.0).contains(&overhead),
+                    assert_eq!(
+                        Amount::Memory(configured.most_memory()),
+                        size,
                         "{config}{start:?}{past:?}"
                     );
                     assert_eq!(node.size(Resource::Memory), Some(size));
@@ -237,7 +242,6 @@ impl SharedFiles for Killed<'_> {
 fn after_a_kill_at_any_write_the_command_can_be_repeated_or_undone() {
     let limits = ResizeLimits {
         places: places(),
-        keeps_ceiling: false,
         may_raise: true,
     };
     for start in [&[][..], &[Prepare], &[Prepare, PowerCycle, Balloon(3500)]] {
@@ -296,7 +300,7 @@ fn a_size_that_somebody_else_has_set_stays() {
 }
 
 #[test]
-fn after_a_rollback_the_undos_refer_to_the_snapshot() {
+fn a_rollback_leaves_no_rightsize_to_undo_and_the_size_of_the_snapshot() {
     let prepared = [Prepare, PowerCycle];
     let resized = [Prepare, PowerCycle, Rightsize(SMALLER), PowerCycle];
     for (start, event, memory) in [
@@ -307,7 +311,7 @@ fn after_a_rollback_the_undos_refer_to_the_snapshot() {
         node.snapshot("s");
         node.apply(event, start);
         node.roll_back("s");
-        assert_eq!(node.rightsized().is_some(), is_resized(start));
+        assert_eq!(node.rightsized(), None);
         assert_eq!(node.findings(), [""; 0]);
         node.apply(UndoPrepare, start);
         assert_eq!(node.as_configured().memory, Mib(memory));
@@ -315,43 +319,9 @@ fn after_a_rollback_the_undos_refer_to_the_snapshot() {
 }
 
 #[test]
-fn a_repair_of_shares_during_a_pending_undo_ends_also_after_a_kill_and_in_a_stopped_vm() {
-    // A VM keeps its pending values while it is off after a reset of the node.
-    for (runs, writes) in (0..5).flat_map(|writes| [(true, writes), (false, writes)]) {
-        let node = Node::after(ORIGINAL, &[Prepare, PowerCycle, UndoPrepare]);
-        node.qm("shares=");
-        node.guest()
-            .repair(
-                &Killed(&node.files, writes.into()),
-                runs,
-                places().here,
-                false,
-                true,
-            )
-            .ok();
-        node.guest()
-            .repair(&node.files, runs, places().here, false, true)
-            .unwrap();
-        assert_eq!(
-            node.guest()
-                .repair(&node.files, runs, places().here, false, true)
-                .unwrap(),
-            []
-        );
-        let config = node.guest().config;
-        assert_eq!(
-            (config.shares, config.next().shares),
-            (runs.then_some(0), None),
-            "{runs} {writes}"
-        );
-        assert_eq!(config.next().memory, Mib(4096));
-    }
-}
-
-#[test]
 fn a_grown_vm_gets_a_size_above_its_present_one_at_once() {
     for (grown, raised, has) in [(4500, Some(Mib(5120)), 5120), (6000, None, 6000)] {
-        let node = Node::after(ORIGINAL, &[Prepare, PowerCycle, Balloon(grown)]);
+        let node = Node::after(HELD, &[Balloon(grown)]);
         let command = crate::Rightsize::new(vm(), vec![Resize::To(LARGER)], false);
         assert_eq!(node.run(command).1, raised);
         assert_eq!(node.guest().config.balloon, Some(Mib(has)));
@@ -367,117 +337,4 @@ fn the_undo_brings_back_the_last_size_that_the_guest_had() {
         memory(&[first, PowerCycle, second, UndoRightsize]),
         Mib(2048)
     );
-}
-
-/// The record that a release before 0.7.0 has after these events.
-fn first_record(past: &[Event]) -> serde_json::Value {
-    let all: serde_json::Value = serde_json::from_str(include_str!("first_records.json")).unwrap();
-    all[format!("{past:?}")].clone()
-}
-
-impl Node {
-    fn put_record(&self, record: &str) {
-        let list = format!(
-            r#"{{"version":1,"ids":{{"{}":{{"node":"{}","type":"qemu","version":1}}}}}}"#,
-            vm(),
-            node()
-        );
-        self.files.put(".vmlist", Some(&list));
-        self.files.put(RECORD, Some(record));
-    }
-
-    /// Lets the agent store the record in the present format.
-    fn migrate(&self) {
-        vm_autoscale_cluster::migrate_guests(&self.files, &node()).unwrap();
-        assert!(self.record().unwrap().ends_with(r#""format":2}"#));
-    }
-}
-
-#[test]
-fn a_record_of_format_1_means_the_same_before_and_after_its_migration() {
-    for past in orders(&[Prepare, PowerCycle, Rightsize(LARGER), UndoPrepare])
-        .into_iter()
-        .filter(|it| it.len() > 2)
-    {
-        let (node, same) = (Node::after(ORIGINAL, &past), Node::after(ORIGINAL, &past));
-        node.put_record(&first_record(&past).to_string());
-        assert_eq!(node.findings(), same.findings(), "{past:?}");
-        assert_eq!(
-            node.rightsized().is_some(),
-            same.rightsized().is_some(),
-            "{past:?}"
-        );
-        node.migrate();
-        for event in [UndoPrepare, UndoRightsize] {
-            let [has, wanted] =
-                [&node, &same].map(|it| (it.values(), it.size(Resource::Memory), it.findings()));
-            assert_eq!(has, wanted, "{past:?}");
-            [&node, &same].iter().for_each(|it| it.apply(event, &past));
-        }
-        assert_eq!(node.values(), [0, 2, 0, 4096], "{past:?}");
-    }
-}
-
-#[test]
-fn a_record_of_0_2_0_is_extended_and_undone() {
-    let node = Node::after(
-        "balloon: 4096\ncores: 2\nmemory: 6144\nostype: l26\nshares: 0\n",
-        &[],
-    );
-    let record = r#"{"uuid":null,"uid":null,"deflate_on_oom":false,"format":1,"options":{
-        "balloon":{"before":null,"staged":["4096"]},"memory":{"before":"4096","staged":["6144"]},
-        "shares":{"before":null,"staged":["0"]}}}"#;
-    node.put_record(record);
-    node.apply(Rightsize(SMALLER), &[]);
-    node.apply(UndoPrepare, &[]);
-    assert_eq!(node.values(), [0, 2, 0, 2048]);
-}
-
-#[test]
-fn a_change_that_0_3_0_left_planned_applies_once_the_guest_has_its_values() {
-    let (done, node) = (
-        Node::after(ORIGINAL, &[Rightsize(SMALLER)]),
-        Node::after(ORIGINAL, &[]),
-    );
-    let after = first_record(&[Rightsize(SMALLER)]);
-    // That release nested a whole record, and marked the command with an empty `resized`.
-    let values = &after["resized"]["memory"]["after"]["actual"];
-    let killed = serde_json::json!({
-        "uuid": null, "uid": null, "options": {}, "deflate_on_oom": false, "format": 1,
-        "written": after["written"], "resized": {}, "planned": [values, after],
-    });
-    node.put_record(&killed.to_string());
-    assert_eq!(node.rightsized(), None);
-    node.qm("memory=2048");
-    let memory = |node: &Node| node.rightsized().unwrap().memory;
-    assert_eq!(memory(&node), memory(&done));
-    node.apply(UndoRightsize, &[]);
-    assert_eq!(node.values(), [0, 2, 0, 4096]);
-}
-
-#[test]
-fn an_edit_that_an_earlier_release_has_seen_is_not_followed_but_the_next_one_is() {
-    for edit in [
-        "cores=8 vcpus=4 memory=16384 balloon=8192",
-        "memory=6144",
-        "balloon= shares=",
-    ] {
-        let node = Node::after(ORIGINAL, &[Prepare, PowerCycle]).stopped();
-        node.qm(edit);
-        node.put_record(&first_record(&[Prepare, PowerCycle]).to_string());
-        node.migrate();
-        let (node, had) = (node.automatic(), |it: &Node| {
-            it.as_configured().most_memory()
-        });
-        let before = had(&node);
-        node.settle();
-        assert!((before..before + Mib(64)).contains(&had(&node)), "{edit}");
-        node.qm("memory=20480");
-        node.settle();
-        assert_eq!(
-            node.size(Resource::Memory),
-            Some(Amount::Memory(Mib(20480))),
-            "{edit}"
-        );
-    }
 }

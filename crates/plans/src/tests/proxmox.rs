@@ -15,15 +15,15 @@ fn generation(number: u64) -> String {
 }
 
 impl Node {
-    /// A node with `capacity` GiB, on which the running VM with `config` may have 200 %. It needs 1 GiB, and has a `vmgenid`.
-    pub(super) fn with_range(config: &str, capacity: u64) -> Self {
+    /// A node on which the running VM with `config` may have 200 %. It needs 1 GiB, and has a `vmgenid`.
+    pub(super) fn with_range(config: &str) -> Self {
         let config = format!("{config}vmgenid: {}\n", generation(0));
         let mut this = Self::with(&config).free(65536.0).answering(Mib(8192));
-        this.account().capacity = Mib::gib(capacity).into();
+        this.move_to(16, 46);
         let own = this.settings.profiles.get_mut("default").unwrap();
         let twice = Percentage::try_from("200%".to_owned()).ok();
         (own.relative.cpu_max, own.relative.memory_max) = (twice, twice);
-        this.with_method(MemoryMethod::Balloon)
+        this
     }
 
     /// The same node with this `memory.method`.
@@ -52,11 +52,12 @@ impl Node {
         self.readings.vm.as_ref().unwrap().as_ref().unwrap().runs()
     }
 
-    /// Runs `command` to its end. Returns it, and the size to which it has raised the balloon.
+    /// Runs `command` to its end. Returns it, and the memory that it has committed.
     pub(super) fn run<C: GuestCommand>(&self, mut command: C) -> (C, Option<Mib>) {
-        let mut raised = None;
+        let mut commits = None;
         loop {
             let (guest, plan) = (self.guest(), self.plan(&mut command).unwrap());
+            commits = commits.or(plan.commits);
             for step in plan.steps {
                 let step = match step {
                     Step::Optional(step, _) => *step,
@@ -72,24 +73,23 @@ impl Node {
                         let names = Vec::from_iter(live.iter().map(|it| it.option.as_str()));
                         adopt_requested_values(&self.files, &node(), vm(), &names).unwrap();
                     }
-                    Step::RaiseBalloon(size) => raised = Some(size),
                     _ => {}
                 }
             }
             if plan.is_last {
-                return (command, raised);
+                return (command, commits);
             }
         }
     }
 
-    /// Lets the agent make all changes that are due. Returns the size to which it has raised the balloon.
-    pub(super) fn settle(&self) -> Option<Mib> {
+    /// Lets the agent make all changes that are due.
+    pub(super) fn settle(&self) {
         let command = || Prepare::automatic(vm(), Due::Preparation, false);
-        let raised = [(); 2].map(|()| self.run(command()).1);
+        self.run(command());
+        self.run(command());
         let version = self.files.version.get();
         self.run(command());
         assert_eq!(self.files.version.get(), version, "{}", self.guest().text);
-        raised.into_iter().max().flatten()
     }
 
     pub(super) fn put(&self, text: &str) {
@@ -142,9 +142,16 @@ impl Node {
     /// The agent sets the options in `words` while it scales the VM.
     pub(super) fn scale(&self, words: &str) {
         let options = words.split(' ').filter_map(|it| it.split_once('='));
-        let options = Vec::from_iter(options.map(|(name, value)| (name, value.to_owned())));
+        let mut options = Vec::from_iter(options.map(|(name, value)| (name, value.to_owned())));
         let now = self.guest().at;
         authorize(&self.files, &node(), vm(), now).unwrap();
+        if self.guest().config.is_plugged_by_agent() {
+            for (_, count) in options.extract_if(.., |(name, _)| *name == "vcpus") {
+                self.guest()
+                    .write_vcpus(&self.files, count.parse().unwrap(), true, now)
+                    .unwrap();
+            }
+        }
         record_intent(&self.files, &node(), vm(), &options, now).unwrap();
         options
             .iter()
@@ -171,8 +178,7 @@ impl Node {
         }
         let started = VmConfig::parse(&lines.text());
         assert!(
-            started.plugged_vcpus() <= started.max_vcpus()
-                && started.balloon <= Some(started.memory),
+            self.starts() && started.balloon <= Some(started.memory),
             "the VM does not start: {}",
             guest.text
         );
@@ -262,6 +268,7 @@ impl Node {
                 node: self.places.here,
                 runs: self.runs(),
                 doubts_dimms: false,
+                old_cores: Default::default(),
             });
         found.sentences(vm())
     }

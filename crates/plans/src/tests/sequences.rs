@@ -1,19 +1,17 @@
 //! Any sequence of edits, copies, moves and starts is played on a prepared VM and on a plain twin. Whenever the twin starts, the prepared
-//! VM starts, with the same vCPUs, memory and arguments.
+//! VM starts, with the same vCPUs, memory and arguments. That holds with the agent stopped too, and with each start right after its edit.
 //!
-//! There are three exceptions, which the manual names too:
+//! In three cases, which the manual names too, the agent must have its turn before the start:
 //!
-//! 1. The start comes before the agent has seen an edit that needs a repair, as through the API or while the agent is stopped. So the agent
-//!    has its turn after each event here.
-//! 2. `cores` is set to the ceiling of the running VM or of its next start, which looks like no edit or like Revert. The twin does not get that edit here.
-//! 3. A copy is made while the VM runs without our `vcpus`, which the dialog has deleted, or waits for the undo of its CPU options. The
-//!    copy can then have other vCPUs. No such copy is made here.
+//! 1. The VM has got more `cores` than it has slots.
+//! 2. A scaled VM has lost the pending value of its `vcpus`, by Revert, a rollback, a clone or a restore.
+//! 3. The virtio-mem device no longer fits: the VM has got more than ten times its memory, or a CPU with few address bits.
 
 use proptest::prelude::*;
 
 use super::starts::quick_start;
 use super::*;
-use vm_autoscale_pve::{Hotplug, VmConfig};
+use vm_autoscale_pve::VmConfig;
 
 const ARGS: [Option<&str>; 5] = [
     None,
@@ -22,17 +20,26 @@ const ARGS: [Option<&str>; 5] = [
     Some("-spice port=1"),
     Some("-machine accel=kvm"),
 ];
-const CPUS: [&str; 4] = ["host", "kvm64", "host,phys-bits=39", "kvm32"];
+const CPUS: [&str; 5] = [
+    "host",
+    "kvm64",
+    "host,hidden=1",
+    "host,phys-bits=39",
+    "kvm32",
+];
 
 #[derive(Debug, Clone, Copy)]
 enum Event {
     Cores(u32),
     /// The dialog deletes `vcpus` if it equals the cores.
     CoresInTheDialog(u32),
+    Sockets(u32),
     MemoryGib(u64),
     Args(Option<&'static str>),
     Cpu(&'static str),
-    Grow,
+    /// The agent, while it still runs, gives the VM this many vCPUs.
+    Scale(u32),
+    Revert,
     Snapshot,
     Rollback,
     Backup,
@@ -48,14 +55,15 @@ enum Event {
 fn event() -> impl Strategy<Value = Event> {
     use proptest::sample::select;
     prop_oneof![
-        2 => (1..=12_u32).prop_map(Event::Cores),
+        2 => (1..=20_u32).prop_map(Event::Cores),
         1 => (1..=12_u32).prop_map(Event::CoresInTheDialog),
-        2 => select(&[1, 2, 4, 8, 48, 130][..]).prop_map(Event::MemoryGib),
+        1 => (1..=2_u32).prop_map(Event::Sockets),
+        2 => select(&[1, 2, 4, 8, 32, 130][..]).prop_map(Event::MemoryGib),
         1 => select(&ARGS[..]).prop_map(Event::Args),
         1 => select(&CPUS[..]).prop_map(Event::Cpu),
-        2 => Just(Event::Grow),
-        3 => select(&[Event::Snapshot, Event::Rollback, Event::Backup, Event::Restore, Event::Clone][..]),
-        2 => (select(&[4, 8, 16][..]), select(&[39, 46][..])).prop_map(|(cpus, address_bits)| Event::Move { cpus, address_bits }),
+        3 => (1..=6_u32).prop_map(Event::Scale),
+        3 => select(&[Event::Revert, Event::Snapshot, Event::Rollback, Event::Backup, Event::Restore, Event::Clone][..]),
+        2 => (select(&[4, 8, 32][..]), select(&[39, 46][..])).prop_map(|(cpus, address_bits)| Event::Move { cpus, address_bits }),
         4 => Just(Event::Start),
     ]
 }
@@ -81,6 +89,7 @@ impl Played {
         match event {
             Event::Cores(cores) => assert!(node.qm(&format!("cores={cores}"))),
             Event::CoresInTheDialog(cores) => assert!(node.qm(&format!("cores={cores} vcpus="))),
+            Event::Sockets(sockets) => assert!(node.qm(&format!("sockets={sockets}"))),
             Event::MemoryGib(gib) => assert!(node.qm(&format!("memory={}", gib * 1024))),
             Event::Args(args) => node.set_args(args),
             Event::Cpu(cpu) => {
@@ -88,6 +97,7 @@ impl Played {
                 lines.set_pending("cpu", Some(cpu));
                 node.put(&lines.text());
             }
+            Event::Revert => node.revert(),
             Event::Snapshot => {
                 self.snapshots += 1;
                 node.snapshot(&format!("s{}", self.snapshots));
@@ -105,7 +115,7 @@ impl Played {
                 self.snapshots = 0;
             }
             Event::Move { cpus, address_bits } => node.move_to(cpus, address_bits),
-            Event::Grow | Event::Rollback | Event::Restore | Event::Start => {}
+            Event::Scale(_) | Event::Rollback | Event::Restore | Event::Start => {}
         }
     }
 }
@@ -114,34 +124,41 @@ fn hardware(config: &VmConfig) -> (u32, Mib, &[String]) {
     (config.plugged_vcpus(), config.memory, config.args.words())
 }
 
-fn check(events: &[Event]) -> Result<(), TestCaseError> {
+/// Whether the next start of `node` is one of the three exceptions. No admin sets `vcpus` here.
+fn needs_agent(node: &Node) -> bool {
+    let next = node.next();
+    let lacks_slots = next
+        .vcpu_slots
+        .is_some_and(|slots| next.all_cores() > slots.count());
+    let is_unusual = next.memory > Mib::gib(40) || next.cpu_model.as_deref() == Some("kvm32");
+    lacks_slots || next.vcpus.is_some() || next.virtio_mem.is_some() && is_unusual
+}
+
+/// Plays the `events`. The agent has its turn after those that are marked.
+fn check(events: &[(Event, bool)]) -> Result<(), TestCaseError> {
     let mut ours = Played::new(quick_start(""));
     let mut twin = Played::new(quick_start(""));
     ours.node.settle();
-    for event in events.iter().copied().chain([Event::Start]) {
+    for (event, has_turn) in events.iter().copied().chain([(Event::Start, false)]) {
         let config = ours.node.guest().config;
-        let next = config.next();
-        let is_ceiling = |cores| {
-            [&config, next]
-                .iter()
-                .any(|it| it.hotplug.contains(&Hotplug::Cpu) && it.cores == cores)
-        };
-        if matches!(event, Event::Cores(cores) if is_ceiling(cores)) {
-            continue;
-        }
-        let is_copy = matches!(event, Event::Snapshot | Event::Backup | Event::Clone);
-        let is_undone =
-            config.hotplug.contains(&Hotplug::Cpu) && !next.hotplug.contains(&Hotplug::Cpu);
-        let lacks_vcpus = config.hotplug.contains(&Hotplug::Cpu) && config.vcpus.is_none();
-        if is_copy && (is_undone || lacks_vcpus) {
+        // Only its notes name the size of a reduced copy, and they raise nothing in a cluster that does not know its source.
+        if matches!(event, Event::Clone | Event::Restore | Event::Rollback)
+            && is_reduced_copy(&ours, event)
+        {
             continue;
         }
         match event {
-            Event::Grow if config.plugged_vcpus() < config.cores.min(next.cores) => {
-                ours.node
-                    .scale(&format!("vcpus={}", config.cores.min(next.cores)));
+            Event::Scale(count)
+                if config.has_vcpu_hotplug()
+                    && count <= config.most_vcpus().min(config.next().most_vcpus()) =>
+            {
+                ours.node.settle();
+                ours.node.scale(&format!("vcpus={count}"));
             }
             Event::Start if twin.node.starts() => {
+                if needs_agent(&ours.node) {
+                    ours.node.settle();
+                }
                 let text = ours.node.guest().text;
                 prop_assert!(ours.node.starts(), "{text}");
                 ours.node.power_cycle();
@@ -153,16 +170,46 @@ fn check(events: &[Event]) -> Result<(), TestCaseError> {
         }
         ours.play(event);
         twin.play(event);
-        ours.node.settle();
+        if has_turn {
+            ours.node.settle();
+        }
     }
     Ok(())
+}
+
+/// Whether `event` makes a copy with no more vCPUs than cores, in a cluster that has no record of that reduction.
+fn is_reduced_copy(played: &Played, event: Event) -> bool {
+    let copy = match event {
+        Event::Clone => played.node.backup(),
+        Event::Restore if played.node.guest().baseline.is_none() => {
+            played.backup.clone().unwrap_or_default()
+        }
+        _ => return false,
+    };
+    let copy = VmConfig::parse(&copy);
+    copy.vcpus.is_some_and(|vcpus| vcpus < copy.all_cores())
+}
+
+fn events(has_turn: impl Strategy<Value = bool>) -> impl Strategy<Value = Vec<(Event, bool)>> {
+    prop::collection::vec((event(), has_turn), 1..12)
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn whenever_the_plain_twin_starts_the_prepared_vm_starts_with_its_hardware(events in prop::collection::vec(event(), 1..12)) {
+    fn whenever_the_plain_twin_starts_the_prepared_vm_starts_with_its_hardware(events in events(any::<bool>())) {
+        check(&events)?;
+    }
+
+    #[test]
+    fn that_holds_with_the_agent_stopped(events in events(Just(false))) {
+        check(&events)?;
+    }
+
+    #[test]
+    fn that_holds_with_each_start_right_after_its_edit(edits in events(Just(false))) {
+        let events: Vec<_> = edits.into_iter().flat_map(|edit| [edit, (Event::Start, true)]).collect();
         check(&events)?;
     }
 }

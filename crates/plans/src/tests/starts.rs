@@ -3,7 +3,7 @@
 use super::orders::Killed;
 use super::proxmox::ORIGINAL;
 use super::*;
-use vm_autoscale_model::Hindrance;
+use vm_autoscale_model::{CpuMethod, Hindrance};
 use vm_autoscale_pve::start_rules::{Obstacle, obstacles};
 use vm_autoscale_pve::{Hotplug, VmConfig};
 
@@ -14,12 +14,10 @@ const WIDE_DEVICE: &str = "-m maxmem=512G -object memory-backend-ram,id=vmas-mem
 
 /// The quick start for a running VM with these `options` beside the original ones.
 pub(super) fn quick_start(options: &str) -> Node {
-    let mut node = Node::with_range(&format!("{ORIGINAL}{options}"), 64);
-    node.move_to(16, 46);
-    node.with_method(MemoryMethod::Auto).automatic()
+    Node::with_range(&format!("{ORIGINAL}{options}")).automatic()
 }
 
-fn prepared() -> Node {
+pub(super) fn prepared() -> Node {
     let node = quick_start("");
     node.settle();
     node.power_cycle();
@@ -28,13 +26,13 @@ fn prepared() -> Node {
 }
 
 impl Node {
-    fn next(&self) -> VmConfig {
+    pub(super) fn next(&self) -> VmConfig {
         self.guest().config.next().clone()
     }
 
     fn has_range(&self) -> bool {
         let next = self.next();
-        next.cores == 4 && next.virtio_mem.is_some()
+        next.vcpu_slots.is_some() && next.virtio_mem.is_some()
     }
 
     /// `qm set --args`, or Revert with the active value.
@@ -70,27 +68,22 @@ fn auto_leaves_a_vm_that_is_not_known_to_take_the_device_and_names_a_method_that
         (
             "hookscript: local:snippets/first-boot\n",
             "hookscript",
-            Some(MemoryMethod::Balloon),
+            Some(MemoryMethod::VirtioMem),
         ),
         (
             "args: -spice port=1,password=secret\n",
-            "`-spice`",
-            Some(MemoryMethod::Balloon),
-        ),
-        (
-            "args: -cpu host -spice port=1\n",
             "`-spice`",
             Some(MemoryMethod::VirtioMem),
         ),
         (
             "virtiofs0: share\n",
-            "virtiofs",
-            Some(MemoryMethod::Balloon),
+            "`qm set 101 --memory 8192 --balloon 4096 --shares 0`",
+            None,
         ),
         (
             "memory: 256\n",
             "below 512 MiB",
-            Some(MemoryMethod::Balloon),
+            Some(MemoryMethod::VirtioMem),
         ),
         (
             "hostpci0: 01:00.0\n",
@@ -124,9 +117,7 @@ fn auto_leaves_a_vm_that_is_not_known_to_take_the_device_and_names_a_method_that
         let node = node.with_method(method);
         node.settle();
         let next = node.next();
-        let grows = next.virtio_mem.is_some()
-            || next.memory > before.memory
-            || next.hotplug.contains(&Hotplug::Memory);
+        let grows = next.virtio_mem.is_some() || next.hotplug.contains(&Hotplug::Memory);
         assert!(grows, "{options}");
     }
 }
@@ -178,28 +169,82 @@ fn a_vm_with_its_own_balloon_device_gets_no_second_one() {
 #[test]
 fn the_disks_keep_the_queues_of_the_configured_vcpus() {
     let node = prepared();
-    let queues = || node.next().virtio_mem.unwrap().queues;
-    assert_eq!(queues(), Some(2));
+    let queues = || node.next().vcpu_slots.unwrap().size;
+    assert_eq!(queues(), 2);
     node.qm("cores=3");
     node.settle();
-    assert_eq!(queues(), Some(3));
+    assert_eq!(queues(), 3);
     node.run(UndoPrepare::new(vm(), true));
     assert_eq!(node.guest().lines.at_next_start("args"), None);
 }
 
 #[test]
-fn cores_stop_at_the_smallest_node_that_could_run_the_vm() {
-    let mut node = quick_start("cores: 6\n");
-    node.places.cpus_elsewhere = [("pve2".to_owned(), 8), ("pve3".to_owned(), 4)].into();
+fn the_method_balloon_only_names_the_ceiling_and_uses_it_once_the_admin_has_set_it() {
+    let node = quick_start("").with_method(MemoryMethod::Balloon).stopped();
     node.settle();
-    node.power_cycle();
-    node.settle();
-    assert_eq!(node.next().cores, 8);
-    let hindrance = format!("{:?}", node.hindrance(Resource::Cpu));
+    assert_eq!(node.values(), [0, 2, 0, 4096]);
+    let hindrance = format!("{:?}", node.hindrance(Resource::Memory));
     assert!(
-        hindrance.contains("node pve2 has only 8 CPUs"),
+        hindrance.contains("`qm set 101 --memory 8192 --balloon 4096 --shares 0`"),
         "{hindrance}"
     );
+    node.qm("memory=8192 balloon=4096 shares=0");
+    node.settle();
+    assert_eq!(
+        (node.values(), node.hindrance(Resource::Memory)),
+        ([0, 2, 4096, 8192], None)
+    );
+}
+
+#[test]
+fn a_cpu_limit_follows_the_cores_and_gives_way_to_the_admins_own_in_the_end() {
+    let mut node = quick_start("cpulimit: 8\n").stopped();
+    node.settings
+        .profiles
+        .get_mut("default")
+        .unwrap()
+        .cpu
+        .method = CpuMethod::Cpulimit;
+    let cpu = || {
+        node.settle();
+        let next = node.next();
+        (
+            next.cores,
+            next.plugged_vcpus(),
+            next.cpulimit.map(|limit| limit.ceil()),
+        )
+    };
+    assert_eq!(cpu(), (2, 4, Some(2)));
+    node.qm("cores=4");
+    assert_eq!(cpu(), (4, 8, Some(4)));
+    node.run(UndoPrepare::new(vm(), true));
+    assert_eq!(cpu(), (4, 4, Some(8)));
+}
+
+#[test]
+fn cpu_hotplug_makes_way_for_the_slots_and_the_slots_for_the_admins_hotplug() {
+    let node = quick_start("hotplug: disk,cpu\n").stopped();
+    node.settle();
+    assert!(node.has_range() && !node.next().hotplug.contains(&Hotplug::Cpu));
+    node.run(UndoPrepare::new(vm(), true));
+    assert_eq!(node.guest().lines.active("hotplug"), Some("disk,cpu"));
+
+    let node = prepared().stopped();
+    node.qm("hotplug=cpu");
+    node.settle();
+    assert!(node.next().vcpu_slots.is_none() && node.next().hotplug.contains(&Hotplug::Cpu));
+}
+
+#[test]
+fn an_excluded_vm_gets_the_repairs_without_which_it_would_not_start() {
+    let mut node = prepared().stopped();
+    node.move_to(32, 46);
+    node.set("tags", "no-autoscale");
+    node.qm("cores=24");
+    assert!(!node.starts());
+    node.settle();
+    assert!(node.starts());
+    assert_eq!(node.next().plugged_vcpus(), 24);
 }
 
 #[test]
@@ -209,11 +254,11 @@ fn a_vm_that_arrives_on_a_smaller_node_is_repaired_for_it() {
     node.set("args", &format!("{WIDE_DEVICE} {FOLDER}"));
     node.move_to(8, 39);
     assert!(!node.starts());
-    assert_eq!(node.findings().len(), 2, "{:?}", node.findings());
+    assert_eq!(node.findings().len(), 1, "{:?}", node.findings());
     node.settle();
     let next = node.next();
     assert!(node.starts());
-    assert_eq!((next.cores, next.vcpus), (8, Some(6)));
+    assert_eq!((next.cores, next.vcpus), (6, None));
     assert_eq!(next.virtio_mem.unwrap().size, Mib(4096));
     assert_eq!(next.args.words().join(" "), FOLDER);
 }
@@ -230,13 +275,13 @@ fn a_wide_device_is_narrowed_when_its_vm_has_stopped() {
 }
 
 #[test]
-fn a_cpu_argument_takes_the_cpu_hotplug_back() {
+fn an_argument_that_hides_kvm_takes_the_slots_back() {
     let node = prepared();
     node.set_args(Some("-cpu host,kvm=off"));
     node.settle();
     let next = node.next();
     assert_eq!((next.cores, next.vcpus), (2, None));
-    assert!(!next.hotplug.contains(&Hotplug::Cpu) && next.virtio_mem.is_some());
+    assert!(next.vcpu_slots.is_none() && next.virtio_mem.is_some());
 }
 
 #[test]
@@ -282,11 +327,7 @@ fn a_second_line_for_args_gets_a_warning() {
 
 #[test]
 fn the_agent_restores_a_range_that_a_tool_or_a_rollback_has_taken() {
-    let events: [fn(&Node); 3] = [
-        |it| assert!(it.qm("cores=2")),
-        |it| it.set_args(Some(FOLDER)),
-        |it| it.roll_back("s0"),
-    ];
+    let events: [fn(&Node); 2] = [|it| it.set_args(Some(FOLDER)), |it| it.roll_back("s0")];
     for (number, event) in events.into_iter().enumerate() {
         let node = quick_start("");
         node.snapshot("s0");
@@ -313,14 +354,14 @@ fn the_agent_gives_up_after_revert_an_undo_or_a_tool_that_keeps_undoing() {
     for _ in 0..4 {
         contested.settle();
         assert!(contested.has_range());
-        contested.qm("cores=2 args=");
+        contested.qm("args=");
     }
 
     for node in [reverted, undone, contested] {
         node.settle();
         node.power_cycle();
         node.settle();
-        assert_eq!((node.next().cores, node.next().virtio_mem), (2, None));
+        assert_eq!(node.next().own_args(), Default::default());
         assert_eq!(
             node.hindrance(Resource::Memory),
             Some(Hindrance::PreparationReverted)
@@ -332,11 +373,7 @@ fn the_agent_gives_up_after_revert_an_undo_or_a_tool_that_keeps_undoing() {
 
 #[test]
 fn after_a_kill_at_any_write_the_agent_completes_each_kind_of_preparation() {
-    let methods = [
-        MemoryMethod::Auto,
-        MemoryMethod::Balloon,
-        MemoryMethod::Dimm,
-    ];
+    let methods = [MemoryMethod::Auto, MemoryMethod::Dimm];
     for (method, with_cpu) in methods.into_iter().flat_map(|it| [(it, false), (it, true)]) {
         let new = || {
             let mut node = quick_start("").with_method(method);

@@ -28,10 +28,5 @@ pub fn added_to(args: Option<&str>) -> String {
 
 /// `args` without the argument, if they have it.
 pub fn removed_from(args: &str) -> Option<String> {
-    let (before, after) = args.split_once(ARGUMENT)?;
-    Some(
-        format!("{before}{}", after.trim_start())
-            .trim_end()
-            .to_owned(),
-    )
+    crate::args::without(args, ARGUMENT)
 }

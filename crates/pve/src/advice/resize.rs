@@ -1,7 +1,6 @@
 //! The options that give a guest another size, and whether it starts with them. The functions have no side effects.
 
 use super::StartNodes;
-use super::ceiling::MOST_TIMES;
 use crate::start_rules::{Obstacle, can_start_larger, is_sized_by_args};
 use crate::{Hotplug, VmConfig};
 use vm_autoscale_model::{Amount, ConfiguredOptions, Cores, GuestKind, Mib, Resource, Setting};
@@ -65,38 +64,6 @@ fn memory(config: &VmConfig, size: Mib) -> Vec<Setting> {
     let mut settings = vec![Setting::new("memory", memory.0)];
     settings.extend(balloon.map(|size| Setting::new("balloon", size.0)));
     settings
-}
-
-/// The ceiling of a prepared VM with `config` whose size changes `from` → `to`. It keeps its ratio to the size, unless it
-/// `is_fixed` by a maximum in cores or MiB. The bounds are those of `prepare`.
-pub fn ceiling(
-    config: &VmConfig,
-    (from, to): (Amount, Amount),
-    is_fixed: bool,
-    places: &StartNodes,
-) -> Amount {
-    let (old, of_node, most) = match to {
-        Amount::Cpu(_) => (
-            config.max_vcpus().into(),
-            places.cpus().map(u64::from),
-            config.affinity.map_or(u64::MAX, u64::from),
-        ),
-        Amount::Memory(to) => (
-            config.memory.0,
-            places.memory.map(|memory| memory.0),
-            to.0.saturating_mul(MOST_TIMES),
-        ),
-    };
-    let wish = if is_fixed {
-        old
-    } else {
-        (old as f64 * to.value() / from.value()).ceil() as u64
-    };
-    // Each socket gets an equal part.
-    let sockets = u64::from(config.sockets.max(1));
-    let new = wish.min(most).min(of_node.unwrap_or(old).max(old)) / sockets * sockets;
-    let least = if to.value() > from.value() { old } else { 0 };
-    to.resource().amount(new.max(least) as f64)
 }
 
 /// The reason why a VM may not start on one of `places` once `resource` has changed `from` → `to`.

@@ -1,9 +1,8 @@
-//! The lines that keep Terraform from reverting a preparation or the changes of the agent. They ignore the sizes that they name, so they
-//! give the prepared VM only after `prepare` and the power cycle. The attributes are those of
+//! The lines that keep Terraform from reverting a preparation or the changes of the agent. The attributes are those of
 //! `docs/resources` in bpg/terraform-provider-proxmox and in version 3 of Telmate/terraform-provider-proxmox.
 
 use super::hotplug_words;
-use crate::{Hotplug, VmConfig};
+use crate::{Hotplug, OwnArgs, VmConfig};
 use vm_autoscale_model::{GuestKind, TerraformLines};
 
 /// The lines for a guest with these `notes` that has `config` once it is prepared.
@@ -38,13 +37,9 @@ fn of_vm(config: &VmConfig) -> Vec<(&'static str, String)> {
     let (vcpus, memory) = (config.vcpus.unwrap_or(0), config.memory.0);
     // Both providers remove the balloon device unless it has a size.
     let balloon = config.balloon.unwrap_or(config.memory).0;
-    let hotplug = if config.hotplug.is_empty() {
-        "0".to_owned()
-    } else {
-        hotplug_words(&config.hotplug)
-    };
+    let hotplug = hotplug_words(&config.hotplug);
     // The value of `args` can hold secrets, so it is ignored and not printed.
-    let has_args = config.deflate_on_oom == Some(true) || config.virtio_mem.is_some();
+    let has_args = config.deflate_on_oom == Some(true) || config.own_args() != OwnArgs::default();
     let args = if has_args { ", kvm_arguments" } else { "" };
     // With virtio-mem, Terraform can go on setting the memory, but the agent deletes the minimum of auto-ballooning.
     let sizes = |memory: &str, balloon: &str| {

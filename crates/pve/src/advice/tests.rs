@@ -10,6 +10,7 @@ const ALL: Methods = Methods {
     plain_memory: None,
     vcpus: true,
     cpu_limit: false,
+    is_cpu_method_named: false,
     dimms: true,
     balloon: true,
     ceiling: true,
@@ -46,7 +47,13 @@ fn places(cpus: u32, others: &[(&str, Option<u32>)]) -> StartNodes {
 }
 
 fn advice(config: &str, places: &StartNodes) -> Advice {
-    advise(&VmConfig::parse(config), places, wish(6), ALL)
+    advise(
+        "101".parse().unwrap(),
+        &VmConfig::parse(config),
+        places,
+        wish(6),
+        ALL,
+    )
 }
 
 fn words(advice: &Advice) -> String {
@@ -54,95 +61,88 @@ fn words(advice: &Advice) -> String {
         .lines
         .iter()
         .map(|l| format!("{}={}", l.setting.option, l.setting.value));
-    words.collect::<Vec<_>>().join(" ")
+    let slots = advice
+        .vcpu_slots
+        .map(|slots| format!("slots={}", slots.count()));
+    words.chain(slots).collect::<Vec<_>>().join(" ")
 }
 
 #[test]
-fn each_kind_of_vm_gets_the_expected_advice() {
-    let here = places(6, &[]);
-    for (config, set) in [
+fn each_class_of_vm_gets_slots_or_the_way_to_more_vcpus() {
+    let by_hand = "`qm set 101 --cores 6 --hotplug network,disk,cpu,usb --vcpus 2`";
+    let by_limit = "`cpu.method: cpulimit`";
+    for (options, set, way) in [
+        ("", "slots=6", ""),
+        ("vcpus: 1", "slots=6", ""),
+        ("sockets: 2", "slots=6", ""),
+        ("sockets: 2\nnuma: 1", "slots=6", ""),
+        ("args: -cpu host", "slots=6", ""),
         (
-            "ostype: l26\ncores: 2\nmemory: 2100\n",
-            "hotplug=network,disk,cpu,usb cores=6 vcpus=2 memory=18432 balloon=2624 shares=0",
-        ),
-        // FreeBSD and others would have only 1 GiB after the power cycle.
-        ("ostype: other\ncores: 6\nhotplug: cpu\nmemory: 2048\n", ""),
-        ("ostype: win11\ncores: 6\nhotplug: cpu\nmemory: 2048\n", ""),
-        (
-            "ostype: l26\nhostpci0: 01:00.0\ncores: 6\nhotplug: cpu\nmemory: 2048\n",
+            "hostpci0: 01:00.0\nvirtiofs0: share\ncpu: custom-a",
+            "slots=6",
             "",
         ),
-        (
-            "ostype: l26\nhostpci0: 01:00.0\nballoon: 0\ncores: 6\nhotplug: cpu\nmemory: 2048\n",
-            "",
-        ),
-        (
-            "sockets: 4\ncores: 1\nmemory: 65536\n",
-            "hotplug=network,disk,cpu,usb vcpus=4",
-        ),
-        ("arch: aarch64\ncores: 2\nmemory: 2048\n", ""),
-        ("args: -cpu host,kvm=off\ncores: 2\nmemory: 65536\n", ""),
-        (
-            "args: -device vfio-pci,host=01:00.0\nballoon: 0\ncores: 6\nhotplug: cpu\nmemory: 65536\n",
-            "",
-        ),
-        (
-            "args: -overcommit mem-lock=on\nballoon: 0\ncores: 6\nhotplug: cpu\nmemory: 65536\n",
-            "",
-        ),
-        (
-            "args: -mem-path /dev/hugepages -mem-prealloc\nballoon: 0\ncores: 6\nhotplug: cpu\nmemory: 65536\n",
-            "",
-        ),
-        (
-            "amd-sev: type=std\nballoon: 0\ncores: 2\nmemory: 2048\n",
-            "",
-        ),
-        ("hotplug: memory\nmemory: 2100\ncores: 8\n", ""),
-        (
-            "hotplug: memory,cpu\nmemory: 2100\ncores: 6\nvcpus: 2\n",
-            "numa=1 memory=2560",
-        ),
-        (
-            "affinity: 0,2-3\ncores: 2\nhotplug: cpu\nmemory: 65536\nvcpus: 2\n",
-            "cores=3",
-        ),
-        (
-            "hugepages: 2\nnuma: 1\ncores: 6\nhotplug: cpu\nmemory: 2048\n",
-            "",
-        ),
-        // The huge pages are no obstacle to more vCPUs, and args with -cpu none to a balloon.
-        (
-            "hugepages: 2\nnuma: 1\ncores: 2\nhotplug: cpu\nmemory: 2048\n",
-            "cores=6 vcpus=2",
-        ),
-        (
-            "args: -cpu host\nballoon: 0\ncores: 2\nhotplug: cpu\nmemory: 65536\n",
-            "balloon=65536 shares=0",
-        ),
-        (
-            "balloon: 0\ncores: 6\nhotplug: cpu\nmemory: 65536\n",
-            "balloon=65536 shares=0",
-        ),
-        (
-            "template: 1\ncores: 2\n",
-            "hotplug=network,disk,cpu,usb cores=6 vcpus=2",
-        ),
+        ("hugepages: 2\nnuma: 1", "slots=6", ""),
+        ("template: 1", "slots=6", ""),
+        ("hotplug: disk,cpu", "hotplug=disk slots=6", ""),
+        ("hotplug: cpu\nvcpus: 2\ncores: 6", "", ""),
+        ("affinity: 0-1\nhotplug: cpu", "", ""),
+        ("hotplug: cpu\nvcpus: 1", "", "`qm set 101 --cores 6`"),
+        ("hookscript: local:snippets/a", "", by_hand),
+        ("args: -spice port=1", "", "`cpu.method: vcpus`"),
+        ("ostype: win11", "", by_limit),
+        ("cpu: host,hidden=1", "", by_limit),
+        ("args: -cpu host,kvm=off", "", by_limit),
+        ("acpi: 0", "", by_limit),
+        ("amd-sev: type=std", "", by_limit),
+        ("args: -smp 4", "", "`-smp`"),
+        ("arch: aarch64", "", "x86_64"),
     ] {
-        let advice = advice(config, &here);
-        assert_eq!(words(&advice), set, "{config}: {:?}", advice.not_advised);
-        assert!(
-            !set.is_empty() || !advice.not_advised.is_empty(),
-            "{config}: nothing is reported"
+        let advice = advice(
+            &format!("ostype: l26\ncores: 2\nmemory: 65536\n{options}\n"),
+            &places(6, &[]),
         );
-        assert!(advice.lines.iter().all(|line| !line.why.is_empty()));
+        assert_eq!(words(&advice), set, "{options}: {:?}", advice.not_advised);
+        let obstacle = advice
+            .obstacles
+            .get(&Resource::Cpu)
+            .map_or("", String::as_str);
+        assert!(
+            obstacle.contains(way) && obstacle.is_empty() == way.is_empty(),
+            "{options}: {obstacle}"
+        );
+    }
+}
+
+#[test]
+fn a_vm_gets_a_balloon_device_unless_its_memory_is_pinned() {
+    for (options, set) in [
+        ("", "delete=balloon"),
+        ("args: -cpu host", "delete=balloon"),
+        ("hostpci0: 01:00.0", ""),
+        ("args: -device vfio-pci,host=01:00.0", ""),
+        ("args: -overcommit mem-lock=on", ""),
+        ("args: -mem-path /dev/hugepages -mem-prealloc", ""),
+        ("amd-sev: type=std", ""),
+    ] {
+        let advice = advice(
+            &format!("balloon: 0\ncores: 6\nmemory: 65536\n{options}\n"),
+            &places(6, &[]),
+        );
+        assert_eq!(words(&advice), set, "{options}");
+        assert_eq!(
+            advice.not_advised.is_empty(),
+            !set.is_empty(),
+            "{options}: {:?}",
+            advice.not_advised
+        );
     }
 }
 
 #[test]
 fn a_guest_that_could_have_a_single_gibibyte_after_the_power_cycle_is_warned_of() {
     let config = VmConfig::parse("ostype: l26\nmemory: 8192\n");
-    let advice = advise(&config, &places(6, &[]), wish(6), Methods::DIMMS);
+    let advice = advice_for(&config, &places(6, &[]), wish(6), Methods::DIMMS);
     let unknown = advice.not_known.join(" ");
     assert!(
         unknown.contains("only 1 GiB after the power cycle"),
@@ -151,47 +151,54 @@ fn a_guest_that_could_have_a_single_gibibyte_after_the_power_cycle_is_warned_of(
 }
 
 #[test]
-fn the_balloon_makes_room_where_it_can() {
+fn a_ceiling_is_only_named_and_fits_the_node() {
     let mut here = places(6, &[]);
-    let plain = "ostype: l26\ncores: 6\nhotplug: cpu\nmemory: 33792\n";
-    let balloon = "memory=65536 balloon=34522 shares=0";
-    for (more, set) in [
-        ("", balloon),
-        ("balloon: 0", balloon),
-        ("balloon: 33000\nshares: 0", "memory=65536 balloon=33730"),
-        ("balloon: 20000\nshares: 0", "memory=65536 balloon=20730"),
-        ("balloon: 20000", balloon),
-        ("memory: 8192", "memory=65536 balloon=9504 shares=0"),
-        ("hostpci0: 01:00.0", ""),
-        ("ostype: win11", ""),
-        ("cpu: kvm32", ""),
-    ] {
-        assert_eq!(
-            words(&advice(&format!("{plain}{more}\n"), &here)),
-            set,
-            "{more}"
+    let command = |more: &str, places: &StartNodes| {
+        let advice = advice(
+            &format!("ostype: l26\ncores: 6\nhotplug: cpu\nmemory: 33792\n{more}\n"),
+            places,
         );
+        assert_eq!(words(&advice), "", "{more}");
+        let (_, command) = advice.obstacles[&Resource::Memory].split_once("`qm set 101 ")?;
+        Some(command.split_once('`')?.0.to_owned())
+    };
+    for (more, set) in [
+        ("", Some("--memory 65536 --balloon 33792 --shares 0")),
+        (
+            "balloon: 20000\nshares: 0",
+            Some("--memory 65536 --balloon 20000 --shares 0"),
+        ),
+        (
+            "memory: 4096",
+            Some("--memory 32768 --balloon 4096 --shares 0"),
+        ),
+        ("hostpci0: 01:00.0", None),
+        ("ostype: win11", None),
+        ("cpu: kvm32", None),
+    ] {
+        assert_eq!(command(more, &here).as_deref(), set, "{more}");
     }
     here.memory = Some(Mib(40_000));
-    assert!(words(&advice(plain, &here)).starts_with("memory=40000 "));
+    assert!(command("", &here).unwrap().starts_with("--memory 40000 "));
 }
 
 #[test]
 fn dimms_are_advised_only_on_request_and_never_below_a_balloon() {
     let of = |more: &str, methods| {
         let config = VmConfig::parse(&format!(
-            "ostype: l26\ncores: 6\nhotplug: cpu\nmemory: 4000\n{more}\n"
+            "ostype: l26\ncores: 6\nhotplug: cpu\nmemory: 4096\n{more}\n"
         ));
-        advise(&config, &places(6, &[]), wish(6), methods)
+        advice_for(&config, &places(6, &[]), wish(6), methods)
     };
-    let unasked = of("", ALL);
-    assert_eq!(words(&unasked), "memory=32768 balloon=4662 shares=0");
-    let dimms = "hotplug=cpu,memory numa=1 memory=4096";
-    assert_eq!(words(&of("", Methods::DIMMS)), dimms);
-    assert_eq!(
-        words(&of("balloon: 4000", Methods::DIMMS)),
-        format!("{dimms} balloon=4096")
-    );
+    assert_eq!(words(&of("", ALL)), "");
+    for more in ["", "balloon: 4096"] {
+        assert_eq!(
+            words(&of(more, Methods::DIMMS)),
+            "hotplug=cpu,memory numa=1"
+        );
+    }
+    let unaligned = of("memory: 4000", Methods::DIMMS);
+    assert!(unaligned.lines.is_empty() && unaligned.not_advised[0].contains("certain sizes"));
     for balloon in ["balloon: 2048", "balloon: 2048\nshares: 0"] {
         let refused = of(balloon, Methods::DIMMS);
         assert!(refused.lines.is_empty() && refused.not_advised[0].contains("does not boot"));
@@ -205,7 +212,7 @@ fn windows_gets_dimms_only_on_request_and_no_advice_for_linux() {
         let mut own = VmSettings::default();
         own.memory.method = method;
         let methods = Methods::wanted_by(&own, &config.configured_options());
-        advise(&config, &places(6, &[]), wish(6), methods)
+        advice_for(&config, &places(6, &[]), wish(6), methods)
     };
     for method in [
         MemoryMethod::Auto,
@@ -225,61 +232,13 @@ fn windows_gets_dimms_only_on_request_and_no_advice_for_linux() {
 }
 
 #[test]
-fn no_advice_changes_a_running_guest_whose_new_size_is_pending() {
-    let wish = TargetSize {
-        memory: Mib::gib(12),
-        ..wish(6)
-    };
-    let of = |pending: &str| {
-        let active = "ostype: l26\ncores: 4\nhotplug: cpu\nmemory: 8192\n";
-        let config = VmConfig::parse(&format!("{active}[PENDING]\n{pending}\n"));
-        words(&advise_running(
-            &config,
-            &config.configured_options(),
-            &places(6, &[]),
-            wish,
-            ALL,
-        ))
-    };
-    assert_eq!(of("memory: 6144"), "cores=6 vcpus=4");
-    assert_eq!(of("cores: 2"), "memory=12288 balloon=8294 shares=0");
+fn the_slots_cover_the_largest_node_and_no_smaller_one_limits_them() {
+    let mut places = places(6, &[("pve2", Some(4)), ("pve3", None)]);
+    places.cpus_elsewhere = [("pve2".to_owned(), 4), ("pve4".to_owned(), 24)].into();
     assert_eq!(
-        of("memory: 10240"),
-        "cores=6 vcpus=4 memory=12288 balloon=10295 shares=0"
+        words(&advice("ostype: l26\ncores: 2\nmemory: 65536\n", &places)),
+        "slots=24"
     );
-}
-
-#[test]
-fn a_large_ceiling_is_made_up_for_and_each_cost_is_named() {
-    let config = VmConfig::parse("ostype: l26\ncores: 2\nmemory: 1024\n");
-    let wish = TargetSize {
-        memory: Mib::gib(4),
-        ..wish(6)
-    };
-    let advice = advise(&config, &places(6, &[]), wish, ALL);
-    assert!(
-        words(&advice).ends_with("memory=4096 balloon=1246 shares=0"),
-        "{advice:?}"
-    );
-    let costs = advice.costs.concat();
-    for cost in ["one queue", "fewer CPUs", "tmpfs", "hibernation"] {
-        assert_eq!(costs.matches(cost).count(), 1, "{cost}");
-    }
-    let prepared = advice.applied_to(&config);
-    assert!(
-        advise(&prepared, &places(6, &[]), wish, ALL)
-            .costs
-            .is_empty()
-    );
-}
-
-#[test]
-fn the_smallest_node_that_high_availability_may_use_bounds_the_cores() {
-    let config = "cores: 2\nmemory: 65536\n";
-    assert!(words(&advice(config, &places(6, &[("pve2", Some(4))]))).contains("cores=4"));
-    let silent = advice(config, &places(6, &[("pve2", None)]));
-    assert_eq!(words(&silent), "");
-    assert!(silent.not_advised[0].contains("not known"), "{silent:?}");
 }
 
 #[test]
@@ -288,13 +247,13 @@ fn dimms_are_advised_only_as_far_as_vhost_allows_and_the_remedy_is_named() {
     let of = |mib: u64, places: &StartNodes| {
         let card = "net0: virtio=BC:24:11:00:00:01,bridge=vmbr0";
         let config = VmConfig::parse(&format!("ostype: l26\nmemory: {mib}\n{card}\n"));
-        advise(&config, places, wish(6), Methods::DIMMS)
+        advice_for(&config, places, wish(6), Methods::DIMMS)
     };
     let mut places = places(6, &[("pve2", Some(6))]);
     for (mib, is_advised, what) in [
         (8192, true, "memory above 41 GiB"),
         (41_984, false, "memory hotplug"),
-        (61_440, false, "memory hotplug"),
+        (62_464, false, "memory hotplug"),
     ] {
         let advice = of(mib, &places);
         assert_eq!(words(&advice).contains("numa=1"), is_advised, "{advice:?}");
@@ -308,8 +267,8 @@ fn dimms_are_advised_only_as_far_as_vhost_allows_and_the_remedy_is_named() {
 
     places.here.limits.vhost_regions = Some(509);
     places.others[0].1 = places.here;
-    let raised = of(61_440, &places);
-    assert!(words(&raised).ends_with("memory=62464"), "{raised:?}");
+    let raised = of(62_464, &places);
+    assert!(words(&raised).ends_with("numa=1"), "{raised:?}");
     assert_eq!(raised.not_advised, Vec::<String>::new());
     assert!(raised.not_known.concat().contains("max_mem_regions"));
 }
@@ -318,10 +277,9 @@ fn dimms_are_advised_only_as_far_as_vhost_allows_and_the_remedy_is_named() {
 fn advice_that_was_followed_is_not_given_again() {
     let here = places(6, &[]);
     let config = VmConfig::parse("ostype: l26\ncores: 2\nmemory: 2100\nballoon: 0\n");
-    let first = advise(&config, &here, wish(6), ALL);
-    let settings = first.settings();
-    let next = config.with(&settings.iter().collect::<Vec<_>>());
-    let again = advise(&next, &here, wish(6), ALL);
+    let first = advice_for(&config, &here, wish(6), ALL);
+    let next = first.applied_to(&config);
+    let again = advice_for(&next, &here, wish(6), ALL);
     assert_eq!(words(&again), "", "{again:?}");
 }
 
@@ -378,18 +336,16 @@ proptest! {
         let methods = Methods { ceiling, ..ALL };
         let places = places(cpus, &[("pve2", Some(other))]);
         let config = VmConfig::parse(&config);
-        let advice = advise(&config, &places, wish(cpus), methods);
-        if !advice.lines.is_empty() {
-            let settings = advice.settings();
-            let next = config.with(&settings.iter().collect::<Vec<_>>());
+        let advice = advice_for(&config, &places, wish(cpus), methods);
+        if !words(&advice).is_empty() {
+            let next = advice.applied_to(&config);
             let refused = places.start_obstacles(&next).into_iter().find(|o| matches!(o, Obstacle::Refused { .. }));
             prop_assert_eq!(refused, None);
             let has_new_dimms = next.hotplug.contains(&Hotplug::Memory) && !config.hotplug.contains(&Hotplug::Memory);
             prop_assert!(!has_new_dimms || !ceiling && next.memory_given() == next.memory);
-            prop_assert!(next.memory_given() >= config.memory_given());
-            prop_assert!(next.vcpus.is_none_or(|vcpus| vcpus <= next.max_vcpus()));
-            prop_assert!(next.plugged_vcpus() <= config.plugged_vcpus().max(1));
-            prop_assert_eq!(advise(&next, &places, wish(cpus), methods).lines, vec![]);
+            let sizes = |config: &VmConfig| (config.sockets, config.cores, config.vcpus, config.memory);
+            prop_assert_eq!(sizes(&next), sizes(&config));
+            prop_assert_eq!(words(&advice_for(&next, &places, wish(cpus), methods)), "");
         }
     }
 }
@@ -399,7 +355,7 @@ fn a_vm_without_arch_has_the_architecture_of_its_node() {
     let root = tempfile::tempdir().unwrap();
     let layout = vm_autoscale_host::paths::Layout::new(root.path());
     std::fs::create_dir_all(layout.proc()).unwrap();
-    for (cpu, arch, gets_hotplug) in [
+    for (cpu, arch, gets_slots) in [
         ("vendor_id\t: GenuineIntel", "", true),
         ("CPU implementer\t: 0x41", "", false),
         ("CPU implementer\t: 0x41", "arch: x86_64\n", true),
@@ -411,15 +367,10 @@ fn a_vm_without_arch_has_the_architecture_of_its_node() {
         .unwrap();
         let mut places = places(16, &[]);
         places.here.limits.is_arm = DimmLimits::read(&layout).is_arm;
-        let settings = advice(
+        let advice = advice(
             &format!("{arch}cores: 2\nmemory: 2048\nostype: l26\n"),
             &places,
-        )
-        .settings();
-        assert_eq!(
-            settings.iter().any(|it| it.option == "hotplug"),
-            gets_hotplug,
-            "{cpu} {arch}"
         );
+        assert_eq!(advice.vcpu_slots.is_some(), gets_slots, "{cpu} {arch}");
     }
 }

@@ -1,7 +1,7 @@
 //! Capacity to grow through a virtio-mem device, which leaves `memory` as it is.
 
 use super::doubt::Doubt;
-use super::{Adviser, Methods, StartNodes, ceiling, dimm_step};
+use super::{Adviser, Methods, StartNodes, ceiling};
 use crate::virtio_mem::{Conflict, Device, conflict};
 use crate::{Hotplug, TargetSize, VmConfig};
 use vm_autoscale_model::{Mib, Resource};
@@ -129,16 +129,11 @@ impl Adviser<'_> {
         if wish.memory <= config.memory + config.configured_options().virtio_mem {
             return None;
         }
-        let by_ceiling = ceiling::ceiling_step(config, self.places, wish);
-        let by_dimms = dimm_step(config, self.places, wish);
-        let other_method = if self.would_take(Resource::Memory, by_ceiling) {
-            "; `memory.method: balloon` lets it grow without virtio-mem"
-        } else if !self.would_take(Resource::Memory, by_dimms) {
-            ""
-        } else if config.is_windows() {
-            "; `memory.method: dimm` lets Windows grow by memory hotplug"
-        } else {
-            "; if the guest brings DIMMs online, `memory.method: dimm` lets it grow by memory hotplug"
+        let other_method = match self.ceiling_command(wish) {
+            Ok(command) => format!("; {command} lets it grow by its balloon instead"),
+            Err(_) if !self.would_take(Resource::Memory, self.dimm_step(wish)) => String::new(),
+            Err(_) if config.is_windows() => "; `memory.method: dimm` lets Windows grow by memory hotplug".to_owned(),
+            Err(_) => "; if the guest brings DIMMs online, `memory.method: dimm` lets it grow by memory hotplug".to_owned(),
         };
         if let Err(conflict) = device_for(config, self.places, Mib(1)) {
             return Some(format!("{conflict}{other_method}"));
@@ -149,30 +144,9 @@ impl Adviser<'_> {
             ));
         }
         let doubt = Doubt::about(config).filter(|_| config.virtio_mem.is_none())?;
-        Some(if other_method.is_empty() {
-            format!("{doubt}; `memory.method: virtio-mem` adds the device anyway")
-        } else {
-            format!("{doubt}{other_method}")
-        })
-    }
-
-    /// Gives the disks of a VM with our device the queues that CPU hotplug would cost them. Without the device, `args` stays the admin's.
-    pub(super) fn keep_disk_queues(&mut self) {
-        let config = &self.config;
-        let is_changed =
-            self.advice.virtio_mem.is_some() || self.advice.resources.contains(&Resource::Cpu);
-        let Some(device) = config
-            .virtio_mem
-            .filter(|_| is_changed && self.places.virtio_mem.may_change_args)
-        else {
-            return;
-        };
-        let vcpus = config.plugged_vcpus();
-        let queues = (config.hotplug.contains(&Hotplug::Cpu) && vcpus > 1).then_some(vcpus);
-        if device.queues != queues {
-            self.config.virtio_mem = Some(device.with_queues(queues));
-            self.advice.virtio_mem = self.config.virtio_mem.map(DeviceChange::Set);
-        }
+        Some(format!(
+            "{doubt}; `memory.method: virtio-mem` adds the device anyway{other_method}"
+        ))
     }
 
     pub(super) fn remove_virtio_mem(&mut self) {

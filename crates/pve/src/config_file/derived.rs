@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::value::{list, well_formed_tags};
 use super::{Section, VmConfig, header, key_value, note_pending};
-use crate::launch;
+use crate::vcpu_slots::{self, Filling};
+use crate::{Hotplug, OwnArgs, launch};
 use vm_autoscale_model::{
     AutoBallooning, CapabilityCause, ConfiguredOptions, Cores, GuestKind, Identity, Mib, NextStart,
     SizeOption, VmId,
@@ -55,6 +56,7 @@ impl VmConfig {
             balloon: self.balloon.filter(|_| !is_container),
             shares: self.shares,
             virtio_mem: self.virtio_mem.map_or(Mib::ZERO, |device| device.size),
+            has_vcpu_slots: self.is_plugged_by_agent(),
             before_prepare: Default::default(),
         }
     }
@@ -87,19 +89,63 @@ impl VmConfig {
         next
     }
 
-    /// The largest number of vCPUs of the running VM: sockets × cores.
-    pub fn max_vcpus(&self) -> u32 {
+    pub fn own_args(&self) -> OwnArgs {
+        OwnArgs {
+            virtio_mem: self.virtio_mem,
+            vcpu_slots: self.vcpu_slots,
+        }
+    }
+
+    pub fn set_own_args(&mut self, own: OwnArgs) {
+        self.virtio_mem = own.virtio_mem;
+        self.vcpu_slots = own.vcpu_slots;
+    }
+
+    /// sockets × cores.
+    pub fn all_cores(&self) -> u32 {
         self.sockets.saturating_mul(self.cores)
     }
 
-    /// The largest useful number of vCPUs: at most the number of node CPUs to which the VM is bound (`affinity`).
+    /// The number of our slots for vCPUs, if they have this `filling`.
+    pub fn slots_with(&self, filling: Filling) -> Option<u32> {
+        let slots = self.vcpu_slots?;
+        (slots.filling == filling && !self.has_broken_args).then(|| slots.count())
+    }
+
+    /// The number of vCPUs with which the VM starts without `vcpus`.
+    pub fn max_vcpus(&self) -> u32 {
+        self.slots_with(Filling::All).unwrap_or(self.all_cores())
+    }
+
+    /// The largest number of vCPUs that the running VM may get.
+    pub fn most_vcpus(&self) -> u32 {
+        match self.slots_with(Filling::Configured) {
+            Some(count) if vcpu_slots::conflict(self, Filling::Configured).is_none() => count,
+            _ => self.max_vcpus(),
+        }
+    }
+
+    /// The same, but at most the number of node CPUs to which the VM is bound (`affinity`).
     pub fn useful_vcpus(&self) -> u32 {
-        self.max_vcpus().min(self.affinity.unwrap_or(u32::MAX))
+        self.most_vcpus().min(self.affinity.unwrap_or(u32::MAX))
     }
 
     /// The number of plugged vCPUs according to the configuration.
     pub fn plugged_vcpus(&self) -> u32 {
-        self.vcpus.unwrap_or_else(|| self.max_vcpus())
+        self.slots_with(Filling::All)
+            .or(self.vcpus)
+            .unwrap_or(self.all_cores())
+    }
+
+    /// Whether vCPUs can be plugged while the VM runs.
+    pub fn has_vcpu_hotplug(&self) -> bool {
+        self.hotplug.contains(&Hotplug::Cpu) || self.slots_with(Filling::Configured).is_some()
+    }
+
+    /// Whether the agent plugs the vCPUs itself, and not `qm set`. That command cannot reach our slots, and would drop the pending
+    /// `vcpus` of a VM that is about to get them.
+    pub fn is_plugged_by_agent(&self) -> bool {
+        self.has_vcpu_hotplug() && self.vcpu_slots.or(self.next().vcpu_slots).is_some()
     }
 
     /// Whether the guest is any version of Windows (`ostype` wxp, w2k, wvista, win7 to win11).

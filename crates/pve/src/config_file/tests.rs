@@ -154,7 +154,7 @@ fn a_property_string_without_its_optional_type_has_the_default() {
         "machine: viommu=virtio",
         "machine: ,enable-s3=1",
         "cpu: flags=+aes",
-        "cpu: ,hidden=1",
+        "cpu: ,hidden=0",
     ] {
         assert_eq!(VmConfig::parse(text), VmConfig::default(), "{text}");
     }

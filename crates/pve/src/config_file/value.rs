@@ -159,6 +159,13 @@ pub(super) fn cpu_model(text: &str) -> Option<String> {
     default_property(text, "cputype").map(|model| sanitize(model, 60))
 }
 
+pub(super) fn hides_kvm(text: &str) -> bool {
+    let mut hidden = text
+        .split(',')
+        .filter_map(|part| part.trim().strip_prefix("hidden="));
+    hidden.any(|value| boolean(value) == Ok(true))
+}
+
 /// The number of CPUs in a list such as `0,5,8-11` (`affinity`).
 pub(crate) fn cpu_count(text: &str) -> Result<u32, &'static str> {
     const EXPECTED: &str = "expected a list of CPUs such as 0,5,8-11";

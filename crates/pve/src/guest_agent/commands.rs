@@ -103,7 +103,7 @@ pub(super) async fn bring_online(
             "guest-set-vcpus",
             "vcpus",
             "logical-id",
-            u64::from(config.max_vcpus()),
+            u64::from(config.most_vcpus()),
         ),
         Plugged::Memory => (
             "guest-get-memory-blocks",

@@ -160,13 +160,13 @@ async fn set_request(connection: &mut Connection<'_>, size: Mib) -> QueryResult<
     parse_answer::<IgnoredAny>(connection.query("qom-set", Some(&arguments)).await).map(drop)
 }
 
-async fn open(socket: &Path, limit: Duration) -> QueryResult<Connection<'_>> {
+pub(super) async fn open(socket: &Path, limit: Duration) -> QueryResult<Connection<'_>> {
     Connection::open(socket, limit)
         .await
         .map_err(|error| error.to_string())
 }
 
-async fn query(socket: &Path, command: &'static str) -> Result<Box<RawValue>, Refusal> {
+pub(super) async fn query(socket: &Path, command: &'static str) -> Result<Box<RawValue>, Refusal> {
     let visit = |limit| async move {
         match Connection::open(socket, limit).await {
             Ok(mut connection) => connection.query(command, None).await,

@@ -46,7 +46,7 @@ pub(super) fn is_ordinary(verdict: &Verdict, vm: &VmView, settings: &Settings) -
 fn is_prepared(vm: &VmView) -> bool {
     vm.pending
         .iter()
-        .any(|option| matches!(option.as_str(), "hotplug" | "balloon"))
+        .any(|option| matches!(option.as_str(), "args" | "hotplug" | "balloon"))
 }
 
 /// Whether a guest for which no policy runs uses all of its allocation.

@@ -83,6 +83,9 @@ pub enum Command {
         /// The balloon's target on the other node, if it is not the one in the file.
         #[serde(default)]
         balloon_mib: Option<u64>,
+        /// The highest occupied vCPU slot on the other node, counted from one. The VM is lost if its file has fewer vCPUs.
+        #[serde(default)]
+        last_vcpu: u32,
     },
     /// Ends the transfer, which must be complete: the file moves to this node, and the guest runs here. The lock stays until
     /// `qm unlock`.

@@ -66,11 +66,13 @@ impl Node {
                 vm,
                 mib_per_s,
                 balloon_mib,
+                last_vcpu,
             } => {
                 ensure!(mib_per_s > 0.0, "the speed must be positive");
                 let beginning = Beginning::Incoming {
                     mib_per_s,
                     balloon_mib,
+                    last_vcpu,
                 };
                 self.begin_migration(vm, beginning)?;
                 self.write_rrd()?;

@@ -272,17 +272,6 @@ fn command_line(vm: &Vm, pidfile: &Path, options: &[&str]) -> String {
     let qmp = pidfile.with_extension("qmp");
     let name = format!("{},debug-threads=on", vm.name);
     let chardev = format!("socket,id=qmp,path={},server=on,wait=off", qmp.display());
-    let smp = format!(
-        "{},sockets={},cores={},maxcpus={}",
-        machine
-            .vcpus
-            .iter()
-            .filter(|vcpu| vcpu.id.is_none())
-            .count(),
-        machine.sockets,
-        machine.cores,
-        machine.max_vcpus()
-    );
     let id = vm.id.to_string();
     let pidfile = pidfile.display().to_string();
     let words = [
@@ -300,7 +289,7 @@ fn command_line(vm: &Vm, pidfile: &Path, options: &[&str]) -> String {
         &pidfile,
         "-daemonize",
         "-smp",
-        &smp,
+        &machine.topology.option,
         "-nodefaults",
     ];
     let memory = memory_options(machine);

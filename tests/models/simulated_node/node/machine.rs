@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use anyhow::{Result, bail};
 
 use super::monitor::save::Save;
+use super::start::topology::Topology;
 use super::virtio_mem::VirtioMem;
 
 /// A mebibyte.
@@ -35,6 +36,21 @@ pub(crate) struct Vcpu {
     pub(crate) waited_s: f64,
     /// The part of `used_s` in which KVM has polled.
     pub(crate) polled_s: f64,
+}
+
+impl Vcpu {
+    /// The path of the vCPU's object.
+    pub(crate) fn path(&self) -> String {
+        match &self.id {
+            Some(id) => format!("/machine/peripheral/{id}"),
+            None => format!("/machine/unattached/device[{}]", self.index * 2),
+        }
+    }
+
+    /// Whether `device` is the id or the path of this vCPU.
+    pub(crate) fn is(&self, device: &str) -> bool {
+        self.id.as_deref() == Some(device) || self.path() == device
+    }
 }
 
 /// A DIMM in QEMU.
@@ -170,6 +186,8 @@ pub(crate) enum Wish {
 /// A live migration into a QEMU.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Incoming {
+    /// The highest occupied vCPU slot on the other node, counted from one.
+    pub(crate) last_vcpu: u32,
     /// The speed of the transfer.
     pub(crate) mib_per_s: f64,
     /// The seconds since the transfer began. They are negative until QEMU has written its pid file.
@@ -186,10 +204,7 @@ impl Incoming {
 /// The QEMU of a VM.
 #[derive(Debug, Clone)]
 pub(crate) struct Machine {
-    /// The number of sockets.
-    pub(crate) sockets: u32,
-    /// The number of cores per socket.
-    pub(crate) cores: u32,
+    pub(crate) topology: Topology,
     /// The QOM type of the CPUs.
     pub(crate) cpu_type: &'static str,
     /// Whether NUMA is on. Each CPU then belongs to a node.
@@ -246,7 +261,7 @@ impl Machine {
 
     /// The maximum number of vCPUs.
     pub(crate) fn max_vcpus(&self) -> u32 {
-        self.sockets * self.cores
+        self.topology.slots()
     }
 
     /// The whole memory of the guest in bytes, including the memory in the balloon.
@@ -336,14 +351,14 @@ impl Machine {
 
     /// Whether a device with this id exists.
     pub(crate) fn has_device(&self, id: &str) -> bool {
-        self.vcpus.iter().any(|vcpu| vcpu.id.as_deref() == Some(id))
+        self.vcpus.iter().any(|vcpu| vcpu.is(id))
             || self.dimms.iter().any(|dimm| dimm.id == id)
             || (id == "balloon0" && self.balloon.is_some())
     }
 
     /// Removes a device, as after the guest has released it.
     pub(crate) fn remove_device(&mut self, id: &str) {
-        self.vcpus.retain(|vcpu| vcpu.id.as_deref() != Some(id));
+        self.vcpus.retain(|vcpu| !vcpu.is(id));
         self.dimms.retain(|dimm| dimm.id != id);
     }
 }

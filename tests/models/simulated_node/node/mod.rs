@@ -30,7 +30,7 @@ mod reaction;
 mod real;
 mod report;
 pub mod scenario;
-mod start;
+pub(crate) mod start;
 mod state;
 pub mod truth;
 mod virtio_mem;

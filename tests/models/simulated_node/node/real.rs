@@ -298,15 +298,10 @@ fn arguments(
         )
     };
     let boot = machine.boot_memory / MIB;
-    let (sockets, cores, most) = (machine.sockets, machine.cores, machine.max_vcpus());
+    let (sockets, cores) = machine.topology.configured;
     let plugged = machine.vcpus.iter().filter(|vcpu| vcpu.id.is_some());
-    let at_boot = machine
-        .vcpus
-        .iter()
-        .filter(|vcpu| vcpu.id.is_none())
-        .count();
     // As with KVM, each vCPU has a thread, but only if vCPUs can be plugged: QEMU 7.2 often crashes in that mode.
-    let threads = if at_boot + plugged.clone().count() < most as usize {
+    let threads = if machine.vcpus.len() < machine.max_vcpus() as usize {
         "multi"
     } else {
         "single"
@@ -336,7 +331,7 @@ fn arguments(
         "-cpu",
         machine.cpu_type.trim_end_matches("-x86_64-cpu"),
         "-smp",
-        &format!("{at_boot},sockets={sockets},cores={cores},maxcpus={most}"),
+        &machine.topology.option,
         "-chardev",
         &format!("socket,id=qmp,{}", socket("qmp")),
         "-mon",
@@ -394,7 +389,10 @@ fn arguments(
         );
         add(
             "-numa",
-            format!("node,nodeid=0,cpus=0-{},memdev=ram-node0", most - 1),
+            format!(
+                "node,nodeid=0,cpus=0-{},memdev=ram-node0",
+                sockets * cores - 1
+            ),
         );
         for dimm in &machine.dimms {
             add(

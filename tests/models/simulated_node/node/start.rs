@@ -13,8 +13,10 @@ use super::virtio_mem::VirtioMem;
 #[cfg(test)]
 mod advised;
 mod refusals;
+pub(crate) mod topology;
 
-use refusals::{check_cpu_devices, check_numa, check_reach, plugs_one_by_one, uses_vhost};
+use refusals::{check_cpu_devices, check_numa, check_reach, uses_vhost};
+use topology::Topology;
 
 /// The boot memory of a VM with memory hotplug (`Mem.pm: $STATICMEM`).
 const STATIC_MIB: u64 = 1024;
@@ -74,11 +76,8 @@ impl Machine {
             "MAX {host_cpus} vcpus allowed per VM on this node"
         );
         let vcpus = number(config, "vcpus").map_or(most, |n| n as u32);
-        ensure!(
-            (1..=most).contains(&vcpus),
-            "you can't add more vcpus than maxcpus"
-        );
         check_cpu_devices(config, vcpus)?;
+        let topology = Topology::of(config)?;
         let memory_hotplug = hotplugs(config, "memory");
         let numa = number(config, "numa") == Some(1);
         if memory_hotplug {
@@ -87,8 +86,7 @@ impl Machine {
         }
         check_numa(config)?;
         let mut machine = Self {
-            sockets,
-            cores,
+            topology: topology.clone(),
             cpu_type: cpu_type(config),
             numa,
             memory_hotplug,
@@ -107,10 +105,11 @@ impl Machine {
             requests: Vec::new(),
             next_tid: pid + 1,
         };
-        let plugged_one_by_one = plugs_one_by_one(config);
-        for index in 0..vcpus {
-            let id = (plugged_one_by_one && index > 0).then(|| format!("cpu{}", index + 1));
-            machine.add_vcpu(id, index, true);
+        for index in 0..topology.at_boot {
+            machine.add_vcpu(None, index, true);
+        }
+        for (number, index) in (2..).zip(topology.devices) {
+            machine.add_vcpu(Some(format!("cpu{number}")), index, true);
         }
         if memory_hotplug {
             machine.lay_out_dimms(config)?;
@@ -131,7 +130,7 @@ impl Machine {
     /// Connects the VM's network cards to a vhost with this number of memory regions. Each DIMM needs one.
     pub(crate) fn connect_vhost(&mut self, config: &Config, regions: usize) -> Result<()> {
         if uses_vhost(config) {
-            let most = regions.saturating_sub(LOW_REGIONS + self.sockets as usize);
+            let most = regions.saturating_sub(LOW_REGIONS + self.topology.configured.0 as usize);
             ensure!(self.dimms.len() <= most, "{NO_REGION}");
             self.most_dimms = Some(most);
         }
@@ -142,7 +141,7 @@ impl Machine {
     fn lay_out_dimms(&mut self, config: &Config) -> Result<()> {
         let memory = memory_mib(config);
         let gigantic = config.get("hugepages").is_some_and(|size| size == "1024");
-        let sockets = u64::from(self.sockets);
+        let sockets = u64::from(self.topology.configured.0);
         let boot = STATIC_MIB * if gigantic { sockets } else { 1 };
         ensure!(memory >= boot, "minimum memory must be {boot}MB");
         self.boot_memory = boot * MIB;
@@ -274,6 +273,26 @@ mod tests {
         ] {
             assert_eq!(start(&lines).unwrap_err().to_string(), error);
         }
+    }
+
+    /// As QEMU 10.0 does with the command lines of qemu-server 8.4 and 9.2.
+    #[test]
+    fn smp_in_args_replaces_the_topology_and_keeps_the_number_of_vcpus() {
+        let vcpus = |options: &str| {
+            let machine = start(&format!(
+                "args: -smp sockets=1,cores=8,maxcpus=8\n{options}"
+            ));
+            machine
+                .map(|machine| (machine.vcpus.len(), machine.max_vcpus()))
+                .ok()
+        };
+        assert_eq!(vcpus("cores: 2"), Some((2, 8)));
+        assert_eq!(vcpus("cores: 2\nsockets: 2"), Some((4, 8)));
+        assert_eq!(vcpus("cores: 2\nvcpus: 6"), Some((6, 8)));
+        assert_eq!(vcpus("cores: 2\nhotplug: cpu"), Some((2, 8)));
+        assert_eq!(vcpus("cores: 2\nvcpus: 4\nhotplug: cpu"), None);
+        assert_eq!(vcpus("cores: 9"), None);
+        assert!(start("cores: 2\nvcpus: 6").is_err());
     }
 
     #[test]

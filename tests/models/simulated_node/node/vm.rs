@@ -43,6 +43,7 @@ pub(crate) enum Beginning {
     Incoming {
         mib_per_s: f64,
         balloon_mib: Option<u64>,
+        last_vcpu: u32,
     },
 }
 
@@ -144,6 +145,7 @@ impl Vm {
         if let Beginning::Incoming {
             mib_per_s,
             balloon_mib,
+            last_vcpu,
         } = beginning
         {
             if let Some(mib) = balloon_mib {
@@ -155,7 +157,14 @@ impl Vm {
                 }
             }
             let age_s = -PID_FILE_AFTER_S;
-            (machine.incoming, machine.running) = (Some(Incoming { mib_per_s, age_s }), false);
+            (machine.incoming, machine.running) = (
+                Some(Incoming {
+                    last_vcpu,
+                    mib_per_s,
+                    age_s,
+                }),
+                false,
+            );
         }
         if let Beginning::Prelaunch = beginning {
             (machine.prelaunch, machine.running) = (true, false);

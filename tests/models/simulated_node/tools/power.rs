@@ -17,6 +17,7 @@ use super::session::Session;
 use super::status;
 use super::store;
 use super::update::{apply_pending_cold, check_config_lock};
+use crate::node::start::topology::Topology;
 use crate::vmconf::VmConfig;
 
 /// The time limit for a start or a stop by the process of the node, in seconds. Proxmox VE also allows 30 s for a
@@ -106,11 +107,7 @@ fn start(
         )));
     }
     memory::check_at_start(session, &config)?;
-    // QEMU itself refuses a CPU in a socket outside of the topology, and more boot CPUs than `maxcpus`.
-    if config
-        .number("vcpus")
-        .is_some_and(|vcpus| vcpus > sockets * cores)
-    {
+    if Topology::of(&config.active.clone().into_iter().collect()).is_err() {
         return Err(Failure::died("start failed: QEMU exited with code 1"));
     }
     notify_node(session, vmid, word)?;

@@ -81,7 +81,9 @@ fn a_backtest_replays_the_records_of_proxmox_ve_and_reports_their_interruptions(
 
 #[test]
 fn a_maximum_that_the_vm_cannot_have_while_it_runs_counts_only_after_prepare() {
-    let vm = limited("cpu: {min: 12, max: 12}");
+    let node = node();
+    node.set_conf(101, "vcpus", None);
+    let vm = limited_on(&node, "cpu: {min: 12, max: 12}");
     assert_eq!(pairs(&vm["cpu"]), [(0.0, 8.0)]);
     let prepared = &vm["summary"]["cpu"]["after_prepare"];
     assert_eq!(prepared["allocated_core_hours"], 12.0 * 1.5);
@@ -89,10 +91,13 @@ fn a_maximum_that_the_vm_cannot_have_while_it_runs_counts_only_after_prepare() {
 
 /// The allocation that VM 101 would have had under these limits: one core and 2 GiB are used all the time.
 fn limited(limits: &str) -> Value {
-    let node = node();
+    limited_on(&node(), limits)
+}
+
+fn limited_on(node: &Node, limits: &str) -> Value {
     node.write_config(&format!("profiles: {{default: {{{limits}}}}}\n"));
-    record(&node);
-    let run = backtest(&node, &["--vm", "101", "--output-format", "json"]);
+    record(node);
+    let run = backtest(node, &["--vm", "101", "--output-format", "json"]);
     assert_eq!(run.code, Some(0), "{run:?}");
     run.json()["vms"][0].clone()
 }

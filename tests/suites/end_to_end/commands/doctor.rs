@@ -51,7 +51,7 @@ fn doctor_names_the_step_that_unlocks_more_and_exits_3() {
     assert_eq!(run.code, Some(3), "{run:?}");
     let step = "of the 8 cores that you allow. Set `prepare: true` for it";
     assert!(run.stdout.contains(step), "{}", run.stdout);
-    let line = "qm set 101 --hotplug network,disk,cpu,memory,usb --cores 8 --vcpus 2 --numa 1 --memory 2560";
+    let line = "`qm set 101 --memory 2560`";
     let shown = node.agent(["prepare", "101"]).stdout;
     assert!(shown.contains(line), "{shown}");
 }
@@ -179,7 +179,11 @@ fn the_optional_preparation_names_each_vm_alone_because_a_selection_would_not_ge
     let text = node.agent(["doctor", "--all"]).stdout;
     let line = "for vm in 101 102; do vm-autoscale prepare $vm; done";
     assert!(text.contains(line), "{text}");
-    assert!(node.agent(["prepare", "101"]).stdout.contains("--hotplug"));
+    assert!(
+        node.agent(["prepare", "101"])
+            .stdout
+            .contains("slots for vCPUs")
+    );
 }
 
 #[test]

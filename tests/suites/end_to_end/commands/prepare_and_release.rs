@@ -35,7 +35,7 @@ fn prepare_shows_first_then_sets_and_a_power_cycle_does_the_rest() {
     node.qm(["reboot", "101"]).succeeded();
     node.await_boot(101);
     let vm = node.vm(101);
-    assert_eq!((vm.vcpus, vm.vcpus_max, vm.memory_mib), (2, 8, 2048));
+    assert_eq!((vm.vcpus, vm.vcpus_max, vm.memory_mib), (2, 16, 2048));
     history_says(&node, 101, "prepare by root@pam: set hotplug: ");
     // A value that the agent set on an order is not a manual edit, after which the agent would wait.
     node.set_load(101, |load| load.cpu = Curve::Constant(7.0));
@@ -53,7 +53,7 @@ fn prepare_uses_the_maximum_of_an_unmanaged_vm_and_reports_a_vm_that_would_not_s
     node.set_conf(102, "cores", Some("32"));
     node.write_config("vms: {101: {cpu: {max: 4}}}\n");
     for (command, words) in [
-        ("prepare", "--cores 4"),
+        ("prepare", "2 cores to 4 cores"),
         ("doctor", "2 of the 4 cores that you allow"),
     ] {
         let shown = node.agent([command, "101"]).stdout;

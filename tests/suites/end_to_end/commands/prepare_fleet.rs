@@ -7,10 +7,7 @@ use crate::support::scenario::Curve;
 use crate::support::{Daemon, Node, QUICK, Vm, eventually};
 
 pub(super) const LIMITS: &str =
-    "profiles:\n  default:\n    cpu: {max: 200%}\n    memory: {max: 150%, method: balloon}\n";
-
-/// The balloon of a [`plain`] VM that is prepared for [`LIMITS`]: its size, plus the memory that its kernel needs for the ceiling.
-pub(super) const PREPARED_SIZE: u64 = 4151;
+    "profiles:\n  default:\n    cpu: {max: 200%}\n    memory: {max: 150%}\n";
 
 pub(super) fn plain(id: u32) -> Vm {
     let vm = Vm::new(id)
@@ -19,6 +16,11 @@ pub(super) fn plain(id: u32) -> Vm {
         .cores(2)
         .memory(4096);
     vm.without("vcpus").without("balloon").set("ostype", "l26")
+}
+
+/// A VM of 4 GiB with a ceiling of 6.
+pub(super) fn with_ceiling(id: u32) -> Vm {
+    plain(id).memory(6144).balloon(4096).set("shares", 0)
 }
 
 pub(super) fn started(node: &Node) -> Daemon {
@@ -60,10 +62,12 @@ pub(super) fn power_cycle(node: &Node, vm: u32) {
 /// The CPUs and the MiB of each running guest.
 fn sizes(node: &Node) -> BTreeMap<u32, (u32, u64)> {
     let truth = node.truth();
-    let vms = truth
-        .vms
-        .iter()
-        .map(|(id, vm)| (*id, (vm.vcpus_online, vm.balloon_mib)));
+    let vms = truth.vms.iter().map(|(id, vm)| {
+        (
+            *id,
+            (vm.vcpus_online, vm.balloon_mib + vm.plugged_mib / 64 * 64),
+        )
+    });
     let containers = truth
         .containers
         .iter()
@@ -85,16 +89,7 @@ fn two_limits_and_a_power_cycle_let_the_fleet_grow_and_all_of_it_is_undone() {
     let node = Node::fleet();
     let before = sizes(&node);
     let vms = || before.keys().copied().filter(|id| *id < 200);
-    // The VMs without memory hotplug get ceilings, and the containers keep their own method.
-    let section = |id: u32| format!("  {id}: {{memory: {{method: balloon}}}}\n");
-    let has_dimms = |id: &u32| {
-        let config = vm_autoscale_pve::VmConfig::parse(&node.conf(*id));
-        config.hotplug.contains(&vm_autoscale_pve::Hotplug::Memory)
-    };
-    let without_dimms = vms().chain([124]).filter(|id| !has_dimms(id));
-    let sections = String::from_iter(without_dimms.map(section));
-    let limits = LIMITS.replace(", method: balloon", "");
-    node.write_config(&format!("{limits}vms:\n{sections}"));
+    node.write_config(LIMITS);
     let configs = || -> Vec<_> {
         let of_containers = before.range(200..).map(|(id, _)| node.ct_conf(*id));
         vms()
@@ -115,12 +110,6 @@ fn two_limits_and_a_power_cycle_let_the_fleet_grow_and_all_of_it_is_undone() {
     let status = node.agent(["status"]).stdout;
     assert!(status.contains("A crash"), "{status}");
     vms().for_each(|vm| power_cycle(&node, vm));
-    // The statistics of its new balloon device show that VM 109 runs Linux.
-    eventually("only the memory of VM 109 is left to prepare", || {
-        let shown = node.agent(["prepare", "--all"]).stdout;
-        let is_left = |line: &str| line.starts_with("VM 109") && line.ends_with("to set: memory");
-        shown.contains("1 guest to prepare") && shown.lines().any(is_left)
-    });
     eventually("VM 117 and CT 204 are no longer starved", || {
         let vm = node.vm(117);
         vm.vcpus_online >= 3 && vm.available_mib > 300.0 && node.ct(204).memory_mib > 2200.0
@@ -199,11 +188,12 @@ fn a_failure_stops_no_other_guest_and_an_undo_keeps_later_edits() {
         "{pending:?}"
     );
     node.write_config(&LIMITS.replace("150", "200"));
-    assert!(set_pending(&node, "prepare 102 --yes").contains("--memory 8192"));
+    set_pending(&node, "prepare 102 --yes");
+    assert!(node.conf(102).contains("size=4096M"));
 
     node.qm(["set", "103", "--cores", "3"]).succeeded();
     node.write_config("not: valid");
-    assert!(run(&node, "prepare --all --undo").contains("Kept for 103: cores"));
+    run(&node, "prepare --all --undo");
     assert_eq!([102, 104].map(|id| sorted(node.conf(id))), original);
     assert!(node.conf(103).ends_with("[PENDING]\ncores: 3\n"));
 }
@@ -211,12 +201,12 @@ fn a_failure_stops_no_other_guest_and_an_undo_keeps_later_edits() {
 #[test]
 fn a_deflating_guest_survives_a_sudden_rise_and_its_args_stay_secret() {
     let args = "-fw_cfg name=opt/key,string=hunter2";
-    let node = Node::with([plain(101).set("args", args).uses_memory(500.0)]);
+    let node = Node::with([with_ceiling(101).set("args", args).uses_memory(500.0)]);
     node.write_config(LIMITS);
     let original = sorted(node.conf(101));
     let daemon = started(&node);
     let mut seen = set_pending(&node, "prepare 101 --deflate-on-oom --terraform --yes");
-    assert!(seen.contains("floating  = 4151") && seen.contains("kvm_arguments"));
+    assert!(seen.contains("floating  = 4096") && seen.contains("kvm_arguments"));
     seen += &node.read("etc/pve/vm-autoscale/prepared/101.json");
     power_cycle(&node, 101);
     assert!(
@@ -237,8 +227,7 @@ fn a_deflating_guest_survives_a_sudden_rise_and_its_args_stay_secret() {
 
     // The guest keeps the memory that it needs until its power cycle.
     node.agent(["release", "101"]);
-    seen += &set_pending(&node, "prepare 101 --undo");
-    assert!(seen.contains("has at most 4 GiB from its next start on"));
+    seen += &run(&node, "prepare 101 --undo");
     assert!(node.vm(101).balloon_target_mib > 4600 && node.vm(101).vcpus == 2);
     power_cycle(&node, 101);
     node.set_conf(101, "tags", Some("autoscale"));
@@ -249,14 +238,14 @@ fn a_deflating_guest_survives_a_sudden_rise_and_its_args_stay_secret() {
 
 #[test]
 fn a_release_takes_back_what_a_guest_took_from_its_balloon_without_the_agent() {
-    let node = Node::with([plain(101).uses_memory(500.0)]);
+    let node = Node::with([with_ceiling(101).uses_memory(500.0)]);
     node.write_config(LIMITS);
     let original = sorted(node.conf(101));
     set_pending(&node, "prepare 101 --deflate-on-oom --yes");
     power_cycle(&node, 101);
     node.await_boot(101);
     eventually("the balloon has its size", || {
-        node.vm(101).balloon_mib == PREPARED_SIZE
+        node.vm(101).balloon_mib == 4096
     });
     load(&node, 101, 0.1, 4600.0);
     eventually("the guest takes memory", || node.vm(101).balloon_mib > 4600);
@@ -272,7 +261,7 @@ fn a_release_takes_back_what_a_guest_took_from_its_balloon_without_the_agent() {
     });
     run(&node, "release 101");
     eventually("the guest has its size", || {
-        node.vm(101).balloon_mib <= PREPARED_SIZE
+        node.vm(101).balloon_mib <= 4096
     });
     power_cycle(&node, 101);
     node.set_conf(101, "tags", Some("autoscale"));
@@ -290,15 +279,10 @@ fn a_shrunk_vm_is_prepared_for_its_configured_size() {
     daemon.stop();
     node.write_config(LIMITS);
     let text = set_pending(&node, "prepare 101 --yes");
-    assert!(text.contains("--memory 6144"), "{text}");
+    assert!(node.conf(101).contains("size=2048M"), "{text}");
     assert_eq!(node.vm(101).balloon_target_mib, 3072);
     power_cycle(&node, 101);
-    run(&node, "release 101");
-    let config = node.conf(101);
-    assert!(
-        config.contains(&format!("balloon: {PREPARED_SIZE}\n")) && config.contains("shares: 0\n"),
-        "{config}"
-    );
+    assert_eq!(node.vm(101).balloon_target_mib, 4096);
 }
 
 #[test]
@@ -335,7 +319,7 @@ fn each_vm_of_a_selection_gets_only_what_its_limits_need_and_what_is_safe() {
     node.qm(["set", "104", "--memory", "4096"]).succeeded();
     node.write_config(
         "vms:
-  103: {memory: {max: 150%, method: balloon}}
+  103: {memory: {max: 150%}}
   104: {memory: {max: 150%, method: balloon}}
   105: {cpu: {max: 200%}}
   106: {cpu: {max: 200%}}
@@ -345,18 +329,11 @@ fn each_vm_of_a_selection_gets_only_what_its_limits_need_and_what_is_safe() {
     let before = configs();
     let text = run(&node, "prepare --all --yes");
     assert_eq!((configs(), node.vm(104).balloon_target_mib), (before, 8192));
-    assert!(
-        node.conf(103)
-            .ends_with("[PENDING]\nballoon: 4151\nmemory: 6144\n")
-    );
+    assert!(node.conf(103).contains("virtio-mem") && !node.conf(103).contains("-smp"));
     assert!(
         text.contains("Side effects for 103, 105, 106: see `vm-autoscale prepare --help`"),
         "{text}"
     );
-    assert!(
-        text.contains("Java and databases for 103: see \"Programs that size"),
-        "{text}"
-    );
-    assert!(run(&node, "prepare --help").contains("Side effects for CPU: with hotplug"));
-    assert!(set_pending(&node, "prepare 101 --yes").contains("--hotplug"));
+    set_pending(&node, "prepare 101 --yes");
+    assert!(node.conf(101).contains("-smp"));
 }

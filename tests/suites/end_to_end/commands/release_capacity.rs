@@ -120,6 +120,7 @@ fn a_release_leaves_the_memory_of_a_vm_that_is_migrating_in() {
         vm: 120,
         mib_per_s: 1.0,
         balloon_mib: None,
+        last_vcpu: 0,
     });
     eventually("the migration has begun", || {
         node.path("sys/fs/cgroup/qemu.slice/120.scope").exists()

@@ -6,7 +6,7 @@ use crate::support::{Daemon, Node, Vm, eventually};
 
 /// The number of preparations in the log of `daemon`.
 fn preparations(daemon: &Daemon) -> usize {
-    daemon.log().matches("prepare by vm-autoscale: set").count()
+    daemon.log().matches("prepare by vm-autoscale: ").count()
 }
 
 #[test]
@@ -19,17 +19,11 @@ fn the_file_a_reload_and_one_reboot_are_enough_and_one_command_undoes_them() {
     daemon.says(
         "WARN VM 101: memory can reach 2 of the 16 GiB that you allow. CPU can reach 2 of the 8 cores that you allow. Run `qm reboot 101`.",
     );
-    assert!(
-        node.conf(101)
-            .starts_with("#vm-autoscale has prepared this VM to grow from 2 cores and 2 GiB up to")
-    );
     daemon.says("VM 101: The guest agent brings new vCPUs online");
     qm(&node, "reboot 101");
     daemon.says("INFO VM 101: memory can reach the 16 GiB that you allow.");
-    eventually("the balloon is full", || {
-        node.vm(101).balloon_mib == node.vm(101).balloon_target_mib
-    });
-    assert!(node.vm(101).available_mib >= available);
+    // The device and the slots take a little.
+    assert!(node.vm(101).available_mib >= available - 100.0);
     assert_eq!(
         daemon.log().matches(" VM 101").count(),
         4,
@@ -74,13 +68,13 @@ fn the_file_a_reload_and_one_reboot_are_enough_and_one_command_undoes_them() {
 #[test]
 fn a_reverted_preparation_is_repeated_only_for_another_range() {
     let node = large_node([101, 102].map(|id| Vm::stock(id).tags("autoscale-grow")));
-    let config = "profiles: {grow: {prepare: true, memory: {max: 200%, method: balloon}}}";
+    let config = "profiles: {grow: {prepare: true, memory: {max: 200%}}}";
     let daemon = start(&node, config);
     for id in [101, 102] {
         await_line(&daemon, id, "qm reboot");
     }
     run(&node, "prepare 101 --undo").succeeded();
-    qm(&node, "set 102 --memory 4096 --balloon 4096");
+    qm(&node, "set 102 --revert args");
     for id in [101, 102] {
         await_line(&daemon, id, "no longer prepared");
     }
@@ -101,7 +95,7 @@ fn a_reverted_preparation_is_repeated_only_for_another_range() {
     await_line(&daemon, 102, "no longer prepared");
     daemon.await_decisions(3);
     for id in [101, 102] {
-        assert!(!node.conf(id).contains("8192"), "{}", node.conf(id));
+        assert!(!node.conf(id).contains("virtio-mem"), "{}", node.conf(id));
     }
 
     reload(&node, &daemon, &config.replace("200%", "300%"));
@@ -194,11 +188,10 @@ fn a_further_preparation_does_not_repeat_the_notes_of_the_first() {
 }
 
 #[test]
-fn memory_is_prepared_when_the_driver_of_an_unknown_system_reports() {
+fn a_vm_of_an_unknown_system_is_prepared_when_its_driver_reports() {
     let node = large_node([Vm::stock(101).without("ostype").stopped()]);
     let daemon = start(&node, FILE);
-    await_line(&daemon, 101, "CPU can reach the 8 cores that you allow.");
-    await_line(&daemon, 101, "set `ostype: l26`");
+    await_line(&daemon, 101, "ostype: l26");
     qm(&node, "start 101");
     await_line(
         &daemon,

@@ -54,13 +54,12 @@ fn a_preparation_raises_no_minimum_and_is_no_manual_edit() {
         vm(101),
         vm(102),
         vm(103).balloon(3072),
-        vm(104),
         vm(105).balloon(4096).set("shares", 0),
         vm(106),
     ]);
     let daemon = start(
         &node,
-        "profiles: {default: {memory: {method: balloon}}}\nvms: {106: {cpu: {min: 1, max: 8, method: cpulimit}}}",
+        "vms: {106: {cpu: {min: 1, max: 8, method: cpulimit}}}",
     );
     for line in [
         "101 --max-memory 12G",
@@ -71,16 +70,7 @@ fn a_preparation_raises_no_minimum_and_is_no_manual_edit() {
         run(&node, &format!("manage {line} --prepare")).succeeded();
         daemon.await_decisions(3);
     }
-    run(&node, "manage 104 --max-memory 200%").succeeded();
-    let advice = run(&node, "prepare 104 --output-format json").json();
-    qm(
-        &node,
-        advice["command"]
-            .as_str()
-            .unwrap()
-            .trim_start_matches("qm "),
-    );
-    for id in [101, 102, 103, 104, 106] {
+    for id in [101, 102, 103, 106] {
         qm(&node, &format!("reboot {id}"));
     }
     // The admin has written the balloons of 103 and 105.
@@ -88,7 +78,7 @@ fn a_preparation_raises_no_minimum_and_is_no_manual_edit() {
         (0, 2048, 16384),
         (1, 2048, 16384),
         (2, 3072, 16384),
-        (4, 4096, 8192),
+        (3, 4096, 8192),
     ] {
         daemon.eventually(&format!("guest {place} has {min} to {max} MiB"), |state| {
             let memory = &state["vms"][place]["memory"];
@@ -96,22 +86,10 @@ fn a_preparation_raises_no_minimum_and_is_no_manual_edit() {
         });
     }
     daemon.eventually("the CPU limit is no minimum", |state| {
-        state["vms"][5]["cpu"]["min"] == 1.0 && state["vms"][5]["cpu"]["max"] == 8.0
-    });
-    eventually("the balloon is full", || node.vm(104).balloon_mib < 8500);
-    // The VM has just booted, so it grows only for programs that do not fit.
-    node.set_load(104, |load| load.memory_mib = 7750.0.into());
-    eventually("the VM with the pasted command grows", || {
-        node.vm(104).balloon_mib > 8500
+        state["vms"][4]["cpu"]["min"] == 1.0 && state["vms"][4]["cpu"]["max"] == 8.0
     });
     assert!(!daemon.log().contains("by hand"), "{}", daemon.log());
 
-    assert!(
-        run(&node, "release 101")
-            .succeeded()
-            .stdout
-            .contains("tmpfs")
-    );
     let undone = run(&node, "release 101-102 --undo-prepare")
         .succeeded()
         .stdout;
@@ -123,22 +101,23 @@ fn a_preparation_raises_no_minimum_and_is_no_manual_edit() {
 }
 
 #[test]
-fn a_request_above_eight_times_the_size_is_capped_once() {
+fn a_vm_grows_in_the_ceiling_that_the_journal_names() {
     let node = large_node([Vm::stock(101).memory(1024)]);
-    let daemon = start(&node, "profiles: {default: {memory: {method: balloon}}}");
-    let text = run(&node, "manage 101 --max-memory 16G --prepare")
-        .succeeded()
-        .stdout;
-    assert!(
-        text.contains("1 of the 16 GiB that you allow. Run `qm reboot 101` to reach 8 GiB."),
-        "{text}"
+    let daemon = start(
+        &node,
+        "select: {vms: [101]}\nvms: {101: {prepare: true, memory: {max: 16GiB, method: balloon}}}",
     );
+    let before = node.conf(101);
+    // A ceiling is at most eight times the size.
+    let command = "set 101 --memory 8192 --balloon 1024 --shares 0";
+    daemon.says(&format!("`qm {command}`"));
+    assert_eq!(node.conf(101), before);
+    qm(&node, command);
     qm(&node, "reboot 101");
-    await_line(
-        &daemon,
-        101,
-        "8 of the 16 GiB that you allow: a VM can grow to 8 times",
-    );
+    await_line(&daemon, 101, "8 of the 16 GiB that you allow");
+    eventually("the balloon is full", || node.vm(101).balloon_mib < 1500);
+    node.set_load(101, |load| load.memory_mib = 700.0.into());
+    eventually("the VM grows", || node.vm(101).balloon_mib > 1200);
 }
 
 #[test]
@@ -223,9 +202,7 @@ fn advice_names_only_the_steps_that_are_missing() {
             (state["vms"][0]["memory"]["acts_when"].as_str()).is_some_and(|it| it.starts_with(text))
         });
     };
-    let terraform = || run(&node, "prepare 101 --terraform").stdout;
     acts_when("the VM is prepared, and a power cycle");
-    assert!(terraform().contains("order: `vm-autoscale prepare 101 --yes`, `qm reboot 101`"));
 
     run(&node, "manage 101 --prepare");
     acts_when("a power cycle has applied");
@@ -234,14 +211,12 @@ fn advice_names_only_the_steps_that_are_missing() {
             .stdout
             .contains("acts when  a power cycle")
     );
-    assert!(terraform().contains("order: `qm reboot 101`"));
     let report = run(&node, "report 101 --output-format json").json();
     assert_eq!(report["guests"][0]["memory"]["ceiling_is_pending"], true);
     daemon.says("; waits for a power cycle (`qm reboot 101`)");
 
     qm(&node, "reboot 101");
     await_line(&daemon, 101, "memory can reach the 8 GiB");
-    assert!(!terraform().contains("In this order"));
 }
 
 #[test]

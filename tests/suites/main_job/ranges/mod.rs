@@ -21,7 +21,7 @@ vms:
   101:
     prepare: true
     cpu: {min: 2, max: 8}
-    memory: {min: 2GiB, max: 16GiB, method: balloon}
+    memory: {min: 2GiB, max: 16GiB}
 ";
 
 fn large_node(vms: impl IntoIterator<Item = Vm>) -> Node {

@@ -50,11 +50,12 @@ fn ignored_vcpus_are_taken_back_and_a_cpu_limit_helps() {
     let text = run(&node, "manage 101 --prepare --cpu-method cpulimit")
         .succeeded()
         .stdout;
+    let command = "set 101 --cpulimit 2 --delete vcpus";
     assert!(
-        text.contains("licences") && text.contains("qm reboot 101"),
+        text.contains("licences") && text.contains(command),
         "{text}"
     );
-    assert_eq!(node.vm(101).vcpus, 2);
+    qm(&node, command);
     qm(&node, "reboot 101");
     eventually("the guest uses more", || node.vm(101).cpu_used > 5.0);
     await_line(&daemon, 101, "CPU can reach the 8 cores that you allow.");

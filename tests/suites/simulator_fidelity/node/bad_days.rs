@@ -175,6 +175,7 @@ fn a_migration_shows_on_its_target_in_the_recorded_order() {
         vm: 101,
         mib_per_s: 1000.0,
         balloon_mib: Some(6000),
+        last_vcpu: 0,
     });
     eventually("the hookscript runs", || {
         let said = std::fs::read_to_string(node.path("hooked"));

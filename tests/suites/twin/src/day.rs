@@ -105,6 +105,9 @@ pub struct Guest {
     /// How a Linux VM treats virtio-mem. Without this it has `kvm: 0`, and can grow only below a ceiling.
     #[serde(default)]
     pub plugs: Option<Plugs>,
+    /// Whether the admin has set twice the size as `memory`, and the size as `balloon`, with `shares: 0`.
+    #[serde(default)]
+    pub has_ceiling: bool,
     #[serde(default)]
     pub sibling: Option<Sibling>,
     /// The memory of the programs that always run.
@@ -391,7 +394,7 @@ pub enum Command {
     /// `rightsize` gives the guest this memory.
     Rightsize(i64),
     UndoRightsize,
-    /// The preparation or the correction that the agent makes by itself. No day has it as an event.
+    /// The preparation that the agent makes by itself. No day has it as an event.
     Automatic,
 }
 
@@ -539,6 +542,11 @@ impl Guest {
             Some(plugs) if plugs.has_guest_agent() => ("agent: 1\n", ""),
             None if !self.is_windows() => ("", "kvm: 0\n"),
             _ => ("", ""),
+        };
+        let (balloon, memory) = if self.has_ceiling {
+            (format!("balloon: {memory}\nshares: 0\n"), 2 * memory)
+        } else {
+            (balloon, *memory)
         };
         format!(
             "{agent}{args}{balloon}cores: {cores}\n{kvm}memory: {memory}\n{meta}name: vm{id}\nostype: {ostype}\n{own}{tags}"

@@ -55,6 +55,7 @@ fn day(seed: u64, count: u32) -> Day {
             has_ha: true,
             quirk: None,
             plugs: None,
+            has_ceiling: false,
             sibling: None,
             listing: None,
             cap: None,

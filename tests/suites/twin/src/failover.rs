@@ -125,6 +125,7 @@ fn guest(rng: &mut Rng, id: u32, is_elsewhere: bool, at: u32) -> (Guest, Option<
         has_ha: true,
         quirk: None,
         plugs: None,
+        has_ceiling: false,
         sibling: None,
         listing: None,
         cap: None,

@@ -64,8 +64,6 @@ impl<'a> Play<'a> {
             world.stirred = END;
         }
         agent.step(world, &mut self.judge);
-        self.judge
-            .check_warnings(world, |vm| agent.warns_of_edited_ceiling(vm));
         self.judge.count_excess(world);
         agent.visit(world, &mut self.judge);
     }

@@ -92,6 +92,7 @@ impl Trial {
             has_ha: false,
             quirk: None,
             plugs: self.plugs.then_some(Plugs::Stock),
+            has_ceiling: !self.plugs && self.system == System::Linux && self.tag != SHRINKING,
             sibling: None,
             listing: None,
             cap: None,

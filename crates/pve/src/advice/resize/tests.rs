@@ -71,23 +71,6 @@ fn the_coupled_options_follow_the_size() {
 }
 
 #[test]
-fn a_ceiling_keeps_its_ratio_within_the_bounds_of_prepare() {
-    let config = VmConfig::parse(&format!("cores: 4\nvcpus: 2\n{HELD}"));
-    let of = |from, to, is_fixed| ceiling(&config, (from, to), is_fixed, &places()).value();
-    assert_eq!(of(mib(4096), mib(2048), false), 3072.0);
-    assert_eq!(of(mib(4096), mib(2048), true), 6144.0);
-    assert_eq!(
-        of(mib(4096), mib(512), true),
-        4096.0,
-        "eight times the size"
-    );
-    assert_eq!(of(mib(4096), mib(60_000), false), 65_536.0, "the node");
-    let cpus = Amount::vcpus;
-    assert_eq!(of(cpus(2), cpus(4), false), 8.0);
-    assert_eq!(of(cpus(2), cpus(8), false), 12.0, "the smallest node");
-}
-
-#[test]
 fn a_size_with_which_the_vm_might_not_start_has_a_reason() {
     let huge = "numa: 1\nhugepages: 1024\n";
     let backend = "args: -object memory-backend-ram,id=m,size=8G\n";

@@ -90,19 +90,11 @@ fn plug_vcpu(
             machine.cpu_type
         )));
     }
-    let place = |name: &str, limit: u32| {
-        let value = integer(arguments, name)?;
-        if value < u64::from(limit) {
-            return Ok(value as u32);
-        }
-        Err(Failure::generic(format!(
-            "Invalid CPU {name}: {value} must be in range 0:{}",
-            limit - 1
-        )))
-    };
-    let socket = place("socket-id", machine.sockets)?;
-    let core = place("core-id", machine.cores)?;
-    let index = socket * machine.cores + core;
+    let slot = machine.topology.slot(
+        integer(arguments, "socket-id")? as u32,
+        integer(arguments, "core-id")? as u32,
+    );
+    let index = slot.map_err(|error| Failure::generic(error.to_string()))?;
     if machine.vcpus.iter().any(|vcpu| vcpu.index == index) {
         return Err(Failure::generic(format!(
             "CPU[{index}] with APIC ID {index} exists"
@@ -116,6 +108,9 @@ fn plug_vcpu(
 pub(crate) fn device_del(vm: &mut Vm, id: &str, now: f64) -> Reply {
     if !vm.machine.has_device(id) {
         return Err(Failure::no_device(id));
+    }
+    if vm.machine.vcpus.first().is_some_and(|vcpu| vcpu.is(id)) {
+        return Err(Failure::generic("Boot CPU is unpluggable"));
     }
     let is_dimm = vm.machine.dimms.iter().any(|dimm| dimm.id == id);
     let delay = if is_dimm {

@@ -39,30 +39,26 @@ pub(crate) fn query_proxmox_support() -> Value {
     })
 }
 
-/// The position of a CPU. With NUMA, it includes the node: one for each socket, as in Proxmox VE.
+/// The position of a CPU. With NUMA, it includes the node.
 fn cpu_props(machine: &Machine, index: u32) -> Value {
-    let (socket, core) = (index / machine.cores, index % machine.cores);
+    let (socket, core) = (
+        index / machine.topology.cores,
+        index % machine.topology.cores,
+    );
     let mut props = json!({"core-id": core, "thread-id": 0, "socket-id": socket});
     if machine.numa {
-        props["node-id"] = json!(socket);
+        props["node-id"] = json!(machine.topology.node(index).unwrap_or(0));
     }
     props
 }
 
-fn cpu_path(machine: &Machine, at: usize) -> String {
-    match &machine.vcpus[at].id {
-        Some(id) => format!("/machine/peripheral/{id}"),
-        None => format!("/machine/unattached/device[{}]", at * 2),
-    }
-}
-
 pub(crate) fn query_cpus_fast(machine: &Machine) -> Value {
-    let cpus = machine.vcpus.iter().enumerate().map(|(at, vcpu)| {
+    let cpus = machine.vcpus.iter().map(|vcpu| {
         json!({
             "thread-id": vcpu.tid,
             "qom-type": machine.cpu_type,
             "props": cpu_props(machine, vcpu.index),
-            "qom-path": cpu_path(machine, at),
+            "qom-path": vcpu.path(),
             "cpu-index": vcpu.index,
             "target": "x86_64",
         })
@@ -72,14 +68,14 @@ pub(crate) fn query_cpus_fast(machine: &Machine) -> Value {
 
 /// The answer to `query-stats` for the counters of halt polling.
 pub(crate) fn query_halt_polling(machine: &Machine) -> Value {
-    let cpus = machine.vcpus.iter().enumerate().map(|(at, vcpu)| {
+    let cpus = machine.vcpus.iter().map(|vcpu| {
         json!({
             "provider": "kvm",
             "stats": [
                 {"name": "halt_poll_fail_ns", "value": 0},
                 {"name": "halt_poll_success_ns", "value": (vcpu.polled_s * 1e9) as u64},
             ],
-            "qom-path": cpu_path(machine, at),
+            "qom-path": vcpu.path(),
         })
     });
     Value::Array(cpus.collect())
@@ -92,9 +88,8 @@ pub(crate) fn query_hotpluggable_cpus(machine: &Machine) -> Value {
             "vcpus-count": 1,
             "type": machine.cpu_type,
         });
-        let taken = machine.vcpus.iter().position(|vcpu| vcpu.index == index);
-        if let Some(at) = taken {
-            place["qom-path"] = json!(cpu_path(machine, at));
+        if let Some(vcpu) = machine.vcpus.iter().find(|vcpu| vcpu.index == index) {
+            place["qom-path"] = json!(vcpu.path());
         }
         place
     });

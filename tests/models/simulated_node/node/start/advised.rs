@@ -13,7 +13,7 @@ use proptest::test_runner::TestRunner;
 use vm_autoscale_model::{Cores, Mib};
 use vm_autoscale_pve::advice::deflation;
 use vm_autoscale_pve::ladder::DimmLimits;
-use vm_autoscale_pve::{Methods, StartNode, StartNodes, TargetSize, VmConfig, advise};
+use vm_autoscale_pve::{Methods, StartNode, StartNodes, TargetSize, VmConfig, advice_for};
 
 use super::*;
 
@@ -145,7 +145,7 @@ fn followed(text: &str) -> Option<(Config, usize)> {
     let lines = options(text)
         .into_iter()
         .map(|(key, value)| format!("{key}: {value}\n"));
-    let advice = advise(
+    let advice = advice_for(
         &VmConfig::parse(&lines.collect::<String>()),
         &places,
         wish,
@@ -157,13 +157,21 @@ fn followed(text: &str) -> Option<(Config, usize)> {
         return None;
     }
     for line in &advice.lines {
-        config.insert(line.setting.option.clone(), line.setting.value.clone());
+        match line.setting.target() {
+            (option, Some(value)) => config.insert(option.to_owned(), value.to_owned()),
+            (option, None) => config.remove(option),
+        };
     }
+    let args = advice
+        .own_args(Default::default())
+        .written_to(config.get("args").map(String::as_str));
+    config.extend(args.map(|args| ("args".to_owned(), args)));
     if deflation::obstacle(&advice.applied_to(&VmConfig::parse(text))).is_none() {
         let args = deflation::added_to(config.get("args").map(String::as_str));
         config.insert("args".to_owned(), args);
     }
-    (!advice.lines.is_empty()).then_some((config, advice.lines.len()))
+    let changes = advice.lines.len() + usize::from(advice.vcpu_slots.is_some());
+    (changes > 0).then_some((config, changes))
 }
 
 fn start(config: &Config) -> Result<()> {
@@ -197,20 +205,19 @@ fn every_advised_configuration_starts() {
 
 /// The CPU and memory part of the command line that Proxmox VE creates for `config`, for software emulation.
 fn arguments(config: &Config, machine: &Machine) -> Vec<String> {
-    let one_by_one = plugs_one_by_one(config);
-    let first = if one_by_one { 1 } else { machine.vcpus.len() };
-    let (sockets, cores) = (machine.sockets, machine.cores);
+    let (sockets, cores) = machine.topology.configured;
     let boot = machine.boot_memory / MIB;
     let memory = if machine.memory_hotplug {
         format!("size={boot},slots=255,maxmem=65536M")
     } else {
         boot.to_string()
     };
-    let smp = format!(
-        "{first},sockets={sockets},cores={cores},maxcpus={}",
-        sockets * cores
-    );
-    let mut all = vec!["-smp".to_owned(), smp, "-m".to_owned(), memory];
+    let mut all = vec![
+        "-smp".to_owned(),
+        machine.topology.option.clone(),
+        "-m".to_owned(),
+        memory,
+    ];
     let cpu = config
         .get("cpu")
         .map_or("", String::as_str)
@@ -223,11 +230,11 @@ fn arguments(config: &Config, machine: &Machine) -> Vec<String> {
     };
     let mut push = |option: &str, value: String| all.extend([option.to_owned(), value]);
     push("-cpu", model.to_owned());
-    for vcpu in machine.vcpus.iter().skip(first) {
-        let (socket, core) = (vcpu.index / cores, vcpu.index % cores);
+    for index in 1..=machine.topology.devices.len() as u32 {
+        let (socket, core) = (index / cores, index % cores);
         let place = format!(
             "id=cpu{},socket-id={socket},core-id={core},thread-id=0",
-            vcpu.index + 1
+            index + 1
         );
         push("-device", format!("{model}-x86_64-cpu,{place}"));
     }

@@ -63,13 +63,10 @@ pub(super) fn check_cpu_devices(config: &Config, vcpus: u32) -> Result<()> {
         "Hotplug of non x86_64 CPU not yet supported"
     );
     let args = config.get("args").map_or("", String::as_str);
-    for word in args.split_whitespace() {
-        match word {
-            "-cpu" => bail!("Invalid CPU type, expected cpu type: the one of -cpu"),
-            "-smp" => bail!("CPU[1] with APIC ID 1 exists"),
-            _ => {}
-        }
-    }
+    ensure!(
+        !args.split_whitespace().any(|word| word == "-cpu"),
+        "Invalid CPU type, expected cpu type: the one of -cpu"
+    );
     Ok(())
 }
 

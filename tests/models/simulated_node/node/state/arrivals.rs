@@ -119,6 +119,12 @@ impl Node {
         let vm = vm.filter(|vm| vm.outstanding_mib() == Some(0));
         let vm = vm.with_context(|| format!("the memory of VM {id} has not arrived"))?;
         fs::rename(file, here)?;
+        // QEMU exits at the state of a vCPU that it lacks. The source has reported success, so Proxmox VE stops that one too.
+        let last_vcpu = vm.machine.incoming.map_or(0, |incoming| incoming.last_vcpu);
+        if last_vcpu as usize > vm.machine.vcpus.len() {
+            self.stop(id);
+            return Ok(());
+        }
         (vm.machine.incoming, vm.machine.running) = (None, true);
         Ok(())
     }

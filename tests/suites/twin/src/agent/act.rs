@@ -179,6 +179,7 @@ impl Executor {
                 // The file has only the part of the balloon.
                 FileUpdate::Size(Method::VirtioMem, size) => (Method::Balloon, size),
                 FileUpdate::Size(method, size) => (method, size),
+                FileUpdate::FollowVcpus => (Method::Vcpus, Mib::ZERO),
                 _ => (Method::Balloon, Mib::ZERO),
             };
             let waits =
@@ -275,6 +276,36 @@ impl Executor {
                 vm.agents_sizes.push(size.0 as i64);
             }
         }
+        Ok(())
+    }
+
+    /// Gives a VM `count` vCPUs through QEMU's monitor. The file never has fewer.
+    pub(super) fn set_vcpus(
+        &mut self,
+        world: &mut World<'_>,
+        id: u32,
+        count: u32,
+    ) -> Result<(), String> {
+        let has = world
+            .vm(id)
+            .qemu
+            .as_ref()
+            .ok_or("the VM has stopped")?
+            .vcpus;
+        self.write_vcpus(world, id, count.max(has))?;
+        let vm = world.vm_mut(id);
+        vm.qemu.as_mut().unwrap().set_vcpus(vm.guest, count);
+        self.write_vcpus(world, id, count)
+    }
+
+    fn write_vcpus(&mut self, world: &mut World<'_>, id: u32, count: u32) -> Result<(), String> {
+        let guest = OwnedConfig::read(&world.files, &node(), vm_id(id));
+        let edits =
+            guest.and_then(|guest| guest.write_vcpus(&world.files, count, true, moment(world.now)));
+        let edits = edits.map_err(|why| why.to_string())?.into_iter();
+        self.edits
+            .extend(edits.filter_map(|edit| edit.by_hand(vm_id(id), true)));
+        world.read_config(id);
         Ok(())
     }
 
@@ -453,6 +484,28 @@ impl Executor {
                 }
                 let set = if change.grows() { raise } else { lower };
                 set(world, change.vm, change.to.value() as i64);
+                (Phase::Settles, now + SETTLES)
+            }
+            Phase::Begun
+                if change.method == Method::Vcpus && world.vm(id).config.is_plugged_by_agent() =>
+            {
+                let qemu = world.vm(id).qemu.as_ref();
+                let is_paused = world.has(Trouble::Pause) && !change.ignores_pause();
+                let Some(qemu) = qemu.filter(|_| !is_paused) else {
+                    return Err(skipped("paused, or the guest has stopped".to_owned()));
+                };
+                let count = if task.purpose == Purpose::Change {
+                    change.to.value() as u32
+                } else {
+                    qemu.vcpus
+                };
+                authorize(&world.files, &node(), change.vm, moment(now))
+                    .map_err(|why| skipped(why.to_string()))?;
+                self.set_vcpus(world, id, count).map_err(skipped)?;
+                if task.purpose != Purpose::Change {
+                    return Err(Outcome::Applied);
+                }
+                self.slots.free(change.vm);
                 (Phase::Settles, now + SETTLES)
             }
             Phase::Begun if self.checked.get(&id) != Some(&world.vm(id).text) => {

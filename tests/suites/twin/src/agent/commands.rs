@@ -2,21 +2,19 @@
 
 use vm_autoscale_cluster::restore::SetCommand;
 use vm_autoscale_cluster::{
-    Aftermath, GuestState, Occasion, OwnedConfig, SharedFiles, VmFacts, adopt_requested_values,
-    is_only_record,
+    Occasion, OwnedConfig, SharedFiles, VmFacts, adopt_requested_values, is_only_record,
 };
-use vm_autoscale_model::{MemoryAccount, Mib, Setting, Settings, SizeOption};
+use vm_autoscale_model::{MemoryAccount, Mib, Setting, Settings};
 use vm_autoscale_plans::{
     Assessment, CommandReadings, GuestCommand, HeldMemory, Inputs, Needed, Plan, PrepareOrder,
     Refusal, Step, StepResult,
 };
-use vm_autoscale_preparation::Conflict;
 use vm_autoscale_pve::{Datacenter, StartNode, StartNodes};
 
 use super::act::{Executor, lower, raise, update_notes};
 use super::observe::{container_readings, vm_readings};
 use super::{CPUS, DIMM_LIMITS, span};
-use crate::world::{Vm, World, moment, node, vm_id};
+use crate::world::{World, moment, node, vm_id};
 
 fn text(error: impl ToString) -> String {
     error.to_string()
@@ -37,20 +35,6 @@ const HARDWARE: StartNode = StartNode {
     cpus: Some(CPUS),
     limits: DIMM_LIMITS,
 };
-
-/// Whether the daemon's check after an edit finds that `balloon` keeps `vm` below its new `memory`.
-pub(super) fn warns_of_edited_ceiling(world: &World<'_>, vm: &Vm<'_>) -> bool {
-    let state = GuestState {
-        is_managed: vm.is_managed(),
-        runs: vm.runs(),
-        doubts_dimms: false,
-    };
-    let found = Aftermath::read(&world.files, &node(), HARDWARE, vm_id(vm.guest.id), state);
-    let conflicts = found.unwrap_or_default().next_start.conflicts;
-    conflicts.iter().any(|conflict| {
-        matches!(conflict, Conflict::HeldBack { option, .. } if *option == SizeOption::Balloon)
-    })
-}
 
 /// The assessment by which the daemon finds out whether it has to prepare or correct a VM.
 #[derive(Debug, Clone, Default)]
@@ -147,6 +131,7 @@ impl CommandRun<'_, '_> {
             // The world's `qm` is never interrupted, and its guests give each DIMM up in time.
             Step::FinishInterrupted | Step::CheckPending(_) | Step::CheckDimms => {}
             Step::MarkReleased => self.world.vm_mut(id).is_released = true,
+            Step::RestoreVcpus(count) => self.executor.set_vcpus(self.world, id, *count)?,
             Step::RaiseBalloon(size) => raise(self.world, vm, size.0 as i64),
             Step::LowerBalloon(size) => lower(self.world, vm, size.0 as i64),
             Step::PlugDimms(command) => self.restore(command)?,

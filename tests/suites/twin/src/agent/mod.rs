@@ -84,9 +84,7 @@ struct Process {
     retries: BTreeMap<u32, u32>,
     /// The file of each VM at the last check of its next start, and whether it had offline DIMMs.
     next_starts: BTreeMap<u32, (String, bool)>,
-    /// The file of each guest at the last check for warnings, and whether the agent warns that its ceiling was edited.
-    warnings: BTreeMap<u32, (String, bool)>,
-    /// The file of each VM that can have a ceiling at its last assessment, and the boots that were known then.
+    /// The file of each VM that may grow at its last assessment, and the boots that were known then.
     assessed: BTreeMap<u32, (String, BTreeMap<VmId, LastBoot>)>,
     /// The number of rounds, and the findings of the last one.
     rounds: (u32, ClusterFindings),
@@ -156,7 +154,7 @@ impl Process {
         Ok(())
     }
 
-    /// The VMs that the agent has to prepare or to correct, among those whose file or whose neighbours' boots have changed.
+    /// The VMs that the agent has to prepare, among those whose file or whose neighbours' boots have changed.
     fn due_preparations(&mut self, world: &mut World<'_>, settings: &Settings) -> Vec<u32> {
         let Some((_, account @ Ok(known))) = &self.account else {
             return Vec::new();
@@ -200,19 +198,6 @@ impl Process {
         due
     }
 
-    /// Looks for conflicts in the files that have changed, whether their guests are managed or not.
-    fn check_conflicts(&mut self, world: &World<'_>) {
-        for vm in world.vms.iter().filter(|vm| vm.is_here()) {
-            let checked = self.warnings.entry(vm.guest.id).or_default();
-            if checked.0 != vm.text && vm.preparation.needs_warning() {
-                *checked = (
-                    vm.text.clone(),
-                    commands::warns_of_edited_ceiling(world, vm),
-                );
-            }
-        }
-    }
-
     /// Repairs the agent's values in the files that have changed.
     fn check_next_starts(&mut self, world: &mut World<'_>, settings: &Settings) {
         for guest in &world.day.guests {
@@ -229,7 +214,9 @@ impl Process {
                 self.executor.is_changing(vm_id(id)) || self.executor.is_reserved(vm_id(id));
             if is_checked
                 || is_busy
-                || vm.config.tags.is_empty() && guest.listing.is_none()
+                || vm.config.tags.is_empty()
+                    && guest.listing.is_none()
+                    && vm.config.next().own_args() == Default::default()
                 || world.obstacle(id).is_some()
                 || world.has(Trouble::Pause)
             {
@@ -300,12 +287,6 @@ impl Agent {
         (self.process.as_ref()).is_some_and(|it| it.executor.is_recording(vm_id(vm)))
     }
 
-    /// Whether the agent warns that an edit of `memory` has not resized `vm`.
-    pub(crate) fn warns_of_edited_ceiling(&self, vm: u32) -> bool {
-        let checked = self.process.as_ref().and_then(|it| it.warnings.get(&vm));
-        checked.is_some_and(|(_, warns)| *warns)
-    }
-
     /// Makes the changes with which the service stops.
     pub(crate) fn stop(&mut self, world: &mut World<'_>) {
         let Some(process) = &mut self.process else {
@@ -347,7 +328,6 @@ impl Agent {
             awaits_account: false,
             retries: BTreeMap::new(),
             next_starts: BTreeMap::new(),
-            warnings: BTreeMap::new(),
             assessed: BTreeMap::new(),
             rounds: Default::default(),
             at_stop: Vec::new(),
@@ -472,7 +452,6 @@ impl Agent {
             .observer
             .follow_decision(&snapshot, &plan, world.elapsed());
         process.check_next_starts(world, &self.settings);
-        process.check_conflicts(world);
         for id in process.due_preparations(world, &self.settings) {
             if !self.waits_with(id, Command::Automatic) {
                 self.order(id, Command::Automatic);
@@ -584,15 +563,7 @@ impl Agent {
                     continue;
                 }
                 (_, Some(why)) => Err(why.to_owned().into()),
-                (_, None) => {
-                    let before = world.vm(id).config.clone();
-                    let done = process.run_command(world, &self.settings, id, command);
-                    if done.is_ok() {
-                        let vm = world.vm_mut(id);
-                        vm.preparation.record_command(command, &before, &vm.config);
-                    }
-                    done
-                }
+                (_, None) => process.run_command(world, &self.settings, id, command),
             };
             match &done {
                 Err(Refusal::Needs(_)) => {

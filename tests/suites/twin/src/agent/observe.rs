@@ -392,7 +392,7 @@ fn stopped(vm: &Vm<'_>) -> VmView {
         config.pending.clone(),
     );
     view.configured_options = config.configured_options();
-    view.cpu.most_vcpus = config.useful_vcpus().min(config.next().max_vcpus());
+    view.cpu.most_vcpus = config.useful_vcpus().min(config.next().most_vcpus());
     view.cpu.configured = config.plugged_vcpus();
     view.cpu.is_known_to_online = false;
     view.memory.configured = config.memory;

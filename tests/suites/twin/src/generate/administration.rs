@@ -11,14 +11,14 @@ use crate::day::{Begins, Day, END, Edit, Guest, LARGE, PREPARING, Quirk, System,
 /// The seconds after which an admin has read a warning, and power-cycles its VM.
 pub(super) const FOLLOWS_WARNING: u32 = 600;
 
-/// A day of `seed` whose sizes fit, with a third more memory for the ceilings.
+/// A day of `seed` whose sizes fit, with a third more memory for growth.
 pub fn administered_day(seed: u64) -> Day {
     let mut draw = Draw::preparing_day(seed, Draw::preparing_guests);
     for guest in draw.guests_where(|guest| guest.tag == Some(PREPARING)) {
         draw.administer(&guest);
     }
     draw.arrival_without_opt_in();
-    draw.with_memory_for_ceilings()
+    draw.with_memory_for_growth()
 }
 
 impl Draw {
@@ -26,7 +26,7 @@ impl Draw {
     pub(super) fn preparing_day(seed: u64, adapt: fn(&mut Self)) -> Self {
         let mut rng = Rng::with_seed(seed);
         let mut day = Self::day_with(seed, rng.fork(), None, adapt);
-        // The days of the other tests have these edits, for VMs whose `cores` and `memory` stay ceilings.
+        // These VMs get edits of their own.
         let preparing = Vec::from_iter(
             day.guests
                 .iter()
@@ -38,7 +38,7 @@ impl Draw {
     }
 
     /// The finished day, on a node with a third more memory than its sizes need.
-    pub(super) fn with_memory_for_ceilings(mut self) -> Day {
+    pub(super) fn with_memory_for_growth(mut self) -> Day {
         self.day.events.sort_by_key(|event| event.at);
         self.day.memory = self.memory(None) * 4 / 3;
         self.day

@@ -1,12 +1,9 @@
 //! Days on which the admin changes their mind about prepared VMs: smaller sizes, doublings, Revert, rollbacks and old values from a tool.
 //! Plain siblings run beside them.
-//!
-//! A VM with fewer `cores` than `vcpus` cannot start before the agent has reacted, so an edit that can cause this waits for a minute
-//! without a trouble.
 
 use super::administration::FOLLOWS_WARNING;
 use super::{Draw, SLOW_RISE};
-use crate::day::{Begins, Day, END, Edit, Event, Guest, OwnOption, PREPARING, Row, Sibling, What};
+use crate::day::{Begins, Day, END, Edit, Guest, OwnOption, PREPARING, Row, Sibling, What};
 
 /// The seconds after which the judge has seen the result of an edit, before a power cycle can hide it.
 const JUDGED: u32 = 500;
@@ -24,7 +21,6 @@ pub fn edited_day(seed: u64) -> Day {
             draw: &mut draw,
             created: guest,
             present: guest.clone(),
-            may_be_doubled: false,
             at: 0,
         };
         admin.first_hour();
@@ -34,7 +30,7 @@ pub fn edited_day(seed: u64) -> Day {
     for (guest, id) in guests.iter().zip([170, 171]) {
         draw.plain_sibling(id, guest);
     }
-    draw.with_memory_for_ceilings()
+    draw.with_memory_for_growth()
 }
 
 impl Draw {
@@ -49,7 +45,7 @@ impl Draw {
         }
     }
 
-    /// A VM from the same template as `prepared`, whose cores or memory equal the ceiling of that one.
+    /// A VM from the same template as `prepared`, whose cores or memory equal the maximum of that one.
     fn plain_sibling(&mut self, id: u32, prepared: &Guest) {
         let (cores, memory) = (prepared.cores, prepared.memory);
         let (option, cores, memory) = self.pick(&[
@@ -79,8 +75,6 @@ struct Admin<'a> {
     created: &'a Guest,
     /// The VM with the size that it has at least by now.
     present: Guest,
-    /// Whether a bare doubling can have changed that size. Only the old values then make it known again.
-    may_be_doubled: bool,
     /// The second of the last event.
     at: u32,
 }
@@ -132,7 +126,6 @@ impl Admin<'_> {
                 return;
             }
             match self.draw.rng.u32(..100) {
-                _ if self.may_be_doubled => self.old_values(),
                 ..20 if !self.is_enlarged() => self.doubling_in_dialogs(),
                 ..42 => self.smaller_size(),
                 42..60 => self.reverted_edit(),
@@ -159,7 +152,6 @@ impl Admin<'_> {
             self.use_memory(80);
         }
         if self.present.cores > 1 && self.draw.chance(50) {
-            self.wait_for_calm();
             self.present.cores /= 2;
             self.edit(Edit::Cores(self.present.cores));
         }
@@ -169,7 +161,7 @@ impl Admin<'_> {
         self.power_cycle();
     }
 
-    /// Twice the size, which is the ceiling of a prepared VM.
+    /// Twice the size, which is the maximum of the VM.
     fn doubling_in_dialogs(&mut self) {
         self.present.memory *= 2;
         self.edit(Edit::MemoryDialog(self.present.memory));
@@ -180,13 +172,14 @@ impl Admin<'_> {
         self.power_cycle_soon();
     }
 
-    /// The same with `memory` and `cores` alone. That is no edit if the VM is still prepared, so the guest does not count on it.
+    /// The same with `memory` and `cores` alone.
     fn bare_doubling(&mut self) {
-        self.edit(Edit::Resize(self.present.memory * 2));
+        self.present.memory *= 2;
+        self.edit(Edit::Resize(self.present.memory));
         if self.draw.chance(50) {
-            self.edit(Edit::Cores(self.present.cores * 2));
+            self.present.cores *= 2;
+            self.edit(Edit::Cores(self.present.cores));
         }
-        self.may_be_doubled = true;
     }
 
     /// Such a VM is not doubled, because the node would have to be so large that memory is never short.
@@ -196,8 +189,6 @@ impl Admin<'_> {
 
     fn larger_size(&mut self) {
         if self.draw.chance(50) {
-            // A grown VM can have more vCPUs than that.
-            self.wait_for_calm();
             self.present.cores += 1;
             self.edit(Edit::Cores(self.present.cores));
         }
@@ -249,9 +240,8 @@ impl Admin<'_> {
         if self.draw.chance(50) {
             self.use_memory(65);
         }
-        self.wait_for_calm();
         self.edit(Edit::OldValues);
-        (self.present, self.may_be_doubled) = (self.created.clone(), false);
+        self.present = self.created.clone();
         self.wait(60, 2 * JUDGED);
         self.power_cycle();
     }
@@ -271,27 +261,6 @@ impl Admin<'_> {
                 },
             );
             self.at += (mib / speed) as u32 + 60;
-        }
-    }
-
-    /// Waits for a minute in which the agent works and the VM does not start. A VM with fewer `cores` than `vcpus` cannot start
-    /// before the agent has reacted, as the manual says.
-    fn wait_for_calm(&mut self) {
-        let id = self.created.id;
-        let disturbs = |event: &&Event| match event.what {
-            What::Trouble { .. } | What::NodeReset | What::NodeShutdown { .. } => true,
-            What::PowerCycle { vm } | What::Start { vm } => vm == id,
-            _ => false,
-        };
-        let ends = |event: &Event| match event.what {
-            What::NodeShutdown { .. } => event.at + 1200,
-            _ => event.end() + 200,
-        };
-        while let Some(end) = (self.draw.day.events.iter().filter(disturbs))
-            .find(|event| event.at <= self.at + 60 && self.at < ends(event))
-            .map(ends)
-        {
-            self.at = end;
         }
     }
 

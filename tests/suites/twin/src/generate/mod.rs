@@ -4,7 +4,7 @@
 //! rest, but their rises may not. They are Linux and Windows VMs and containers, managed by tags or not at all, and some VMs are stopped
 //! or on another node.
 //!
-//! The Linux VMs of a drawn day have `kvm: 0` and `memory.method: balloon`, so they grow by a ceiling. [`with_virtio_mem`] takes both
+//! The Linux VMs of a drawn day have `kvm: 0` and `memory.method: balloon`, and grow by a ceiling. [`with_virtio_mem`] takes all that
 //! away. In the run without the agent, no guest arrives reduced, and the admin sets the sizes of `rightsize` with `qm set`.
 
 mod administration;
@@ -118,6 +118,7 @@ pub fn with_virtio_mem(day: &Day) -> Day {
         .iter_mut()
         .filter(|guest| guest.system == System::Linux)
     {
+        guest.has_ceiling = false;
         guest.plugs = Some(match rng.u32(..100) {
             ..55 => Plugs::Stock,
             55..70 => Plugs::KeepsSlab,
@@ -305,6 +306,7 @@ impl Draw {
                 has_ha: self.chance(60),
                 quirk: None,
                 plugs: None,
+                has_ceiling: false,
                 sibling: None,
                 listing: None,
                 cap: None,
@@ -334,6 +336,7 @@ impl Draw {
                 has_ha: self.chance(30),
                 quirk: None,
                 plugs: None,
+                has_ceiling: false,
                 sibling: None,
                 listing: None,
                 cap: None,
@@ -345,11 +348,12 @@ impl Draw {
         }
     }
 
-    /// Most VMs that may grow beyond their configured size are prepared in the first hour.
+    /// Most VMs that may grow beyond their configured size have a ceiling, and are prepared in the first hour.
     fn preparations(&mut self) {
-        for guest in self.day.guests.clone() {
+        for (index, guest) in self.day.guests.clone().into_iter().enumerate() {
             if guest.tag == Some(LARGE) && guest.system == System::Linux && self.chance(80) {
                 let (vm, at) = (guest.id, self.rng.u32(100..2000));
+                self.day.guests[index].has_ceiling = true;
                 let deflate_on_oom = self.chance(40);
                 self.order(at, vm, Command::Prepare { deflate_on_oom });
                 self.add(at + 60, What::PowerCycle { vm });

@@ -28,7 +28,7 @@ impl Judge {
 
     /// Reports each fault in the next start of `vm` that the agent has had the time to correct.
     fn check_next_start(&mut self, world: &World<'_>, vm: &Vm<'_>) {
-        let (id, now, next) = (vm.guest.id, world.now, vm.config.next());
+        let (id, now) = (vm.guest.id, world.now);
         let troubles = HINDRANCES
             .iter()
             .chain(&[Trouble::AgentDown, Trouble::Pause]);
@@ -36,17 +36,9 @@ impl Judge {
             && now < END
             && world.obstacle(id).is_none()
             && !troubles.into_iter().any(|it| world.has(*it));
-        // The agent may later set `shares: 0` again, to take the balloon over from pvestatd.
-        if next.shares != Some(0) {
-            self.without_shares.insert(id, now);
-        }
-        let has_kept_shares = vm.taken_back_at > self.without_shares.get(&id).copied();
-        let is_prepared_again = vm.taken_back_at.is_some() && next.memory.0 as i64 > vm.next_size();
         let faults = [
             (Kind::EditNotFollowed, is_too_small(vm)),
             (Kind::SizeTooLarge, self.is_too_large(vm)),
-            (Kind::SharesLeftOver, has_kept_shares),
-            (Kind::PreparedAgain, is_prepared_again),
         ];
         for (kind, applies) in faults {
             if !works || !applies {
@@ -63,13 +55,12 @@ impl Judge {
         }
     }
 
-    /// Whether the next start has too large a size, or a ceiling above the maximum of twice the configured size.
+    /// Whether the next start has too large a size.
     fn is_too_large(&self, vm: &Vm<'_>) -> bool {
         let next = vm.config.next();
-        let is_exceeded = |resource| self.scale_ups.is_exceeded(vm, resource);
-        next.memory.0 as i64 > 2 * vm.next_size()
-            || next.max_vcpus() > 2 * vm.next_cores()
-            || Resource::ALL.into_iter().any(is_exceeded)
+        next.memory.0 as i64 > vm.next_size()
+            || next.plugged_vcpus() > vm.next_cores()
+            || self.scale_ups.is_exceeded(vm, Resource::Memory)
     }
 
     fn check_online_vcpus(&mut self, world: &World<'_>, vm: &Vm<'_>) {
@@ -120,5 +111,5 @@ fn is_too_small(vm: &Vm<'_>) -> bool {
     } else {
         next.memory_given()
     };
-    (memory.0 as i64) < size || next.max_vcpus() < vm.next_cores()
+    (memory.0 as i64) < size || next.plugged_vcpus() < vm.next_cores()
 }

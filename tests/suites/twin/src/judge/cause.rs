@@ -52,7 +52,7 @@ pub(super) fn may_be_killed(vm: &Vm<'_>) -> bool {
             } else {
                 qemu.allocated()
             };
-            most > size + super::restored::overhead_of_ceiling(size)
+            most > size
         }
         None => vm.usable() > Some(size),
     }

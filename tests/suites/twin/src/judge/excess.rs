@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use super::Judge;
-use super::restored::overhead_of_ceiling;
 use crate::day::END;
 use crate::world::World;
 
@@ -32,10 +31,7 @@ impl Judge {
                 .as_ref()
                 .map(|qemu| qemu.target_size())
                 .or(vm.usable());
-            let mut configured = world.largest_size(vm);
-            if vm.qemu.is_some() {
-                configured += overhead_of_ceiling(configured);
-            }
+            let configured = world.largest_size(vm);
             excess.held += (size.unwrap_or(0) - configured.max(*peak)).max(0);
         }
     }

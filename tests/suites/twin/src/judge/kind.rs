@@ -34,22 +34,15 @@ pub enum Kind {
     MakeRoomInVain,
     /// A guest that has opted out stays below its configured size, although the agent runs and the node has the memory.
     OptedOutStaysReduced,
-    /// The admin has set `memory` of a prepared VM that has opted out, and no warning says that this is only its ceiling.
-    EditWithoutWarning,
     /// With `prepare: true`, the next start would give a VM less memory than the admin has set, although the agent could correct that.
     EditNotFollowed,
-    /// With `prepare: true`, the next start would give a VM more memory or vCPUs than the admin has set and than a scale-up explains, or a
-    /// ceiling above its maximum.
+    /// With `prepare: true`, the next start would give a VM more memory or vCPUs than the admin has set and than a scale-up explains.
     SizeTooLarge,
     /// An edit has lowered the balloon of a running guest below its need, and the guest has lost a process although the agent could act.
     /// The loss also counts with its own kind.
     EditSqueezes,
     /// Proxmox VE refuses the Revert of a pending row because of the agent's values.
     RevertRefused,
-    /// A tool or Revert has taken the memory ceiling back, and the next start still has the `shares: 0` of the preparation.
-    SharesLeftOver,
-    /// A tool or Revert has taken the memory ceiling back, and the VM has got a new one.
-    PreparedAgain,
     /// A VM that has never opted in was changed, because it looks like a prepared one.
     SiblingChanged,
     /// A guest that leaves new vCPUs offline runs on fewer than it was created or configured with, beyond the one that the agent's test may cost.
@@ -59,15 +52,12 @@ pub enum Kind {
     /// The admin has set a size that the agent had written that day. That looks like a tool which puts a saved value back, so the
     /// earlier configured size stays.
     EditToAgentsSize,
-    /// A VM keeps its earlier size until its next power cycle: the node lacked the memory for `rightsize --undo`, or the admin has set
-    /// `memory` while that was the ceiling of a preparation.
+    /// A VM keeps its earlier size until its next power cycle: the node lacked the memory for `rightsize --undo`.
     AwaitsPowerCycle,
     /// A guest keeps the memory above its configured size that it has taken by `deflate-on-oom`.
     KeepsDeflatedMemory,
     /// A guest keeps more than its configured size in another way.
     GuestKeepsMore,
-    /// A VM keeps its ceiling, because a tool has deleted `shares` while the VM had not opted in.
-    UnmanagedKeepsCeiling,
     /// A release waits although the configured sizes fit.
     ReleaseWaits,
     /// A release waits although its guest is stopped.
@@ -160,20 +150,16 @@ impl Kind {
             | Self::ReleaseWaits
             | Self::ReleaseNeverEnds
             | Self::OptedOutStaysReduced
-            | Self::EditWithoutWarning
             | Self::EditNotFollowed
             | Self::SizeTooLarge
             | Self::EditSqueezes
             | Self::RevertRefused
-            | Self::SharesLeftOver
-            | Self::PreparedAgain
             | Self::SiblingChanged
             | Self::VcpusLost
             | Self::FileNotRestored
             | Self::GuestNotRestored
             | Self::KeepsDeflatedMemory
-            | Self::GuestKeepsMore
-            | Self::UnmanagedKeepsCeiling => true,
+            | Self::GuestKeepsMore => true,
             Self::HostKill(_)
             | Self::GuestKill(_)
             | Self::LossOnlyWithAgent

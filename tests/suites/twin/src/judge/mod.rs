@@ -6,10 +6,9 @@
 //! 4. No command commits more memory than the node has.
 //! 5. `make-room` frees the memory for a start, as far as managed VMs have it idle.
 //! 6. After `release` and `prepare --undo`, every file and every running guest is as the admin configured it.
-//! 7. While the agent runs and the node has the memory, no guest that has opted out stays reduced, and an edit of its ceiling
-//!    gets a warning.
-//! 8. With `prepare: true`, an edit of the size becomes the size, and squeezes no running guest. Revert works, and a preparation that
-//!    was taken back leaves nothing behind. No guest loses more than one vCPU that it cannot get back.
+//! 7. While the agent runs and the node has the memory, no guest that has opted out stays reduced.
+//! 8. With `prepare: true`, an edit of the size becomes the size, and squeezes no running guest. Revert works.
+//!    No guest loses more than one vCPU that it cannot get back.
 //! 9. A VM that only looks like a prepared one is never changed.
 //! 10. Where the configured sizes fit, the host kills only a guest that is above its own, or can get there by `deflate-on-oom`.
 //! 11. Where they fit, a guest without a range loses no process within its configured size, if the agent can prevent it. A pattern lifts no guest's CPU cap.
@@ -207,12 +206,8 @@ pub(crate) struct Judge {
     ever_shrunk: BTreeSet<u32>,
     /// The second from which each guest that has opted out could have had its memory back.
     owed_since: BTreeMap<u32, u32>,
-    /// The second from which the admin is owed a warning about each guest.
-    unwarned_since: BTreeMap<u32, u32>,
     /// The second from which the agent could have corrected each fault in the next start of a VM.
     wrong_since: BTreeMap<(u32, Kind), u32>,
-    /// The last second in which the next start of each VM had no `shares: 0`.
-    without_shares: BTreeMap<u32, u32>,
     /// The start of the QEMU of each running VM, and the second in which its previous one ended.
     started: BTreeMap<u32, u32>,
     ended: BTreeMap<u32, u32>,
@@ -430,7 +425,7 @@ impl Judge {
             matches!(event.what, What::Reads { vm: id, .. } if id == vm.guest.id)
                 && event.at + 60 <= world.now
         };
-        let is_above = change.to.value() > (size + restored::overhead_of_ceiling(size) + 64) as f64;
+        let is_above = change.to.value() > (size + 64) as f64;
         if is_above && !world.past().any(has_lasted) {
             let what = format!("guest {}: {change}: {}", vm.guest.id, change.reason);
             self.fail(world, Kind::GrowsWithoutReads, what);
@@ -467,9 +462,8 @@ impl Judge {
             return;
         }
         let size = world.largest_size(world.vm(id));
-        // The overhead of a ceiling comes back with the configured size, however long ago the rise was.
-        let is_overhead =
-            change.to.value() <= (size + restored::overhead_of_ceiling(size) + 64) as f64;
+        // The last step back to the configured size can pass it, however long ago the rise was.
+        let is_return = change.to.value() <= (size + 64) as f64;
         let boots = matches!(change.reason.cause(), Reason::NeededBeforeBoot { .. });
         let (needed_at, within) = match self.ended.get(&id).filter(|_| boots) {
             Some(ended) => (*ended, RISE_EXPLAINS_BOOT),
@@ -477,7 +471,7 @@ impl Judge {
         };
         let is_rise = |event: &Event| {
             matches!(event.what, What::Rise { vm, .. } if vm == id)
-                && (is_overhead || needed_at <= event.end() + within)
+                && (is_return || needed_at <= event.end() + within)
         };
         let size = size as f64;
         let is_constant = |at: &u32| *at > world.stirred + SETTLED && now < END;

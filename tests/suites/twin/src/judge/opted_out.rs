@@ -1,6 +1,4 @@
 //! Judges the guests that have opted out.
-//!
-//! If the admin has edited the ceiling of such a VM, it is owed the `balloon` that `prepare` or `rightsize` wrote.
 
 use super::{Judge, Kind};
 use crate::day::{OWN_USE, Trouble};
@@ -24,24 +22,6 @@ impl Judge {
                 self.owed_since.remove(&id);
                 let what = format!("guest {id} lacks {lacks} MiB with {:?}", vm.text);
                 self.fail(world, Kind::OptedOutStaysReduced, what);
-            }
-        }
-    }
-
-    /// Judges whether the agent `warns` about each opted-out VM whose `memory` the admin has edited in vain.
-    pub(crate) fn check_warnings(&mut self, world: &World<'_>, warns: impl Fn(u32) -> bool) {
-        for vm in world.vms.iter().filter(|vm| vm.has_opted_out) {
-            let id = vm.guest.id;
-            let is_owed =
-                vm.is_here() && vm.preparation.needs_warning() && !world.has(Trouble::AgentDown);
-            if !is_owed || warns(id) {
-                self.unwarned_since.remove(&id);
-            } else if world.now - *self.unwarned_since.entry(id).or_insert(world.now)
-                > RETURNS_WITHIN
-            {
-                self.unwarned_since.remove(&id);
-                let what = format!("guest {id} has no warning with {:?}", vm.text);
-                self.fail(world, Kind::EditWithoutWarning, what);
             }
         }
     }

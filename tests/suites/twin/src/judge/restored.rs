@@ -1,7 +1,7 @@
 //! Judges the guests after the last `release` and `prepare --undo`.
 //!
 //! The two commands come in either order. If releases wait for memory, the admin shuts their guests down one by one, so that every guest
-//! is checked. A VM that awaits a power cycle must have at least its size from before the undo, or the `balloon` that a command wrote.
+//! is checked. A VM that awaits a power cycle must have at least its size from before the undo.
 
 use std::collections::BTreeSet;
 
@@ -64,9 +64,7 @@ impl Judge {
             let is_small = has + 1 < vm.configured_size.min(vm.next_size()) && !is_ballooned;
             let earlier_size = vm.size_until_power_cycle();
             let kind = if keeps_more(world, vm) {
-                if vm.lost_shares_unmanaged {
-                    Kind::UnmanagedKeepsCeiling
-                } else if qemu.is_some_and(|qemu| qemu.actual > qemu.target) {
+                if qemu.is_some_and(|qemu| qemu.actual > qemu.target) {
                     Kind::KeepsDeflatedMemory
                 } else {
                     Kind::GuestKeepsMore
@@ -109,19 +107,7 @@ fn given(vm: &Vm<'_>) -> Option<i64> {
 /// Whether the guest has more than it was ever configured with.
 fn keeps_more(world: &World<'_>, vm: &Vm<'_>) -> bool {
     let size = world.largest_size(vm);
-    let has_ceiling = vm.qemu.as_ref().is_some_and(|qemu| qemu.memory > size);
-    let overhead = if has_ceiling {
-        overhead_of_ceiling(size)
-    } else {
-        0
-    };
-    given(vm).is_some_and(|has| has > size + overhead + 1)
-}
-
-/// The most that `prepare` adds to the configured `size` for a ceiling of twice that, because the kernel loses it for as long as it runs
-/// with the ceiling: its page structures, and the reserves for memory above 4 GiB.
-pub(super) fn overhead_of_ceiling(size: i64) -> i64 {
-    size / 40 + if size < 4096 { 160 } else { 16 }
+    given(vm).is_some_and(|has| has > size + 1)
 }
 
 /// The lines in which the file `is` differs from the `configured` one at the next start, apart from its snapshots and the tag by which

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use vm_autoscale_model::{Change, Resource};
 
-use super::restored::overhead_of_ceiling;
 use crate::day::{Event, PREPARING, What};
 use crate::world::{Vm, World};
 
@@ -75,11 +74,11 @@ impl ScaleUps {
     }
 }
 
-/// The configured size at the next start, with the overhead of a ceiling.
+/// The configured size at the next start.
 fn configured(vm: &Vm<'_>, resource: Resource) -> i64 {
     match resource {
         Resource::Cpu => vm.next_cores().into(),
-        Resource::Memory => vm.next_size() + overhead_of_ceiling(vm.next_size()),
+        Resource::Memory => vm.next_size(),
     }
 }
 

@@ -1,7 +1,6 @@
 //! The admin's edits of a guest, and what they mean for the file as the admin configured it.
 //!
-//! With `prepare: true`, a new `memory` or `cores` is the configured size, unless it equals the ceiling of the next start and the admin
-//! changes no other option of that row. Revert and a rollback bring back the size from before the pending edit, or that of the snapshot.
+//! A new `memory` or `cores` is the configured size. Revert and a rollback bring back the size from before the pending edit, or that of the snapshot.
 //!
 //! Proxmox VE can demand a new `balloon` with a smaller `memory`. That value applies at once, so it stays as the size if Revert follows
 //! before the agent can act.
@@ -10,45 +9,13 @@ use super::{Harm, Setting, Vm, World, with_pending_applied};
 use crate::day::{Edit, PREPARING, Row, Trouble};
 use vm_autoscale_pve::config_file::ConfigLines;
 
-/// Whether `option` is `memory` or `cores`, and the `sent` settings have no other option of its row.
-fn is_alone(option: &str, sent: &[Setting<'_>]) -> bool {
-    let rows = [Row::Memory, Row::Processors].map(Row::options);
-    rows.iter().any(|[size, others @ ..]| {
-        *size == option && !sent.iter().any(|(other, _)| others.contains(other))
-    })
-}
-
 impl Vm<'_> {
-    /// Stores whether a change by the admin has replaced the `ceiling` of the next start by the size that the VM keeps.
-    fn record_take_back(&mut self, now: u32, ceiling: i64, keeps_size: bool) {
-        let memory = self.config.next().memory.0 as i64;
-        if !keeps_size || memory != self.next_size() {
-            self.taken_back_at = None;
-        } else if ceiling > memory {
-            self.taken_back_at = Some(now);
-        }
-    }
-
     /// Stores a setting as Proxmox VE would in a guest without the agent.
     fn configure(&mut self, (option, value): &Setting<'_>) {
         if self.qemu.is_some() && ["memory", "cores"].contains(option) {
             self.configured.set_pending(option, value.as_deref());
         } else {
             self.configured.set_now(option, value.as_deref());
-        }
-    }
-
-    /// Stores a `memory` or `cores` that the admin has set alone, in a VM with `prepare: true` whose file was `before`. The value of the
-    /// next start changes nothing in the file, so it is no edit. The active value changes the file just as Revert does.
-    fn configure_alone(&mut self, setting: &Setting<'_>, before: &ConfigLines) {
-        let (option, value) = (setting.0, setting.1.as_deref());
-        if value == before.at_next_start(option) {
-            return;
-        }
-        if self.qemu.is_some() && value == before.active(option) {
-            self.drop_configured_pending(option);
-        } else {
-            self.configure(setting);
         }
     }
 
@@ -63,7 +30,11 @@ impl World<'_> {
         let (now, vm) = (self.now, self.vm(id));
         let (guest, was_managed) = (vm.guest, vm.is_managed());
         let (before, next) = (ConfigLines::new(&vm.text), vm.config.next());
-        let (ceiling, size, cores) = (next.memory.0 as i64, vm.next_size(), vm.next_cores());
+        let size = vm.next_size();
+        // That would make the ceiling the size, with the agent and without it, and the sizes of the day would no longer fit.
+        if guest.has_ceiling && edit == Edit::DeleteShares {
+            return;
+        }
         let meant = edit.settings(guest);
         let mut sent = meant.clone();
         // Without the agent's `balloon`, Proxmox VE would not ask the admin for one.
@@ -76,49 +47,27 @@ impl World<'_> {
             return;
         }
 
-        let has_record = (self.files.get(&format!("vm-autoscale/prepared/{id}.json"))).is_some();
         let vm = self.vm_mut(id);
-        let (after, row) = (ConfigLines::new(&vm.text), Row::Memory.options());
-        let leads_to = |values: [Option<&str>; 3]| {
-            guest.tag == Some(PREPARING) && row.map(|it| after.at_next_start(it)) == values
-        };
-        // The values of a VM that has grown to its ceiling can be exactly those of the edit. No tool can see it then.
-        let is_unseen = leads_to(row.map(|it| before.at_next_start(it)));
-        // An edit to all active values changes the file just as Revert does.
-        let is_revert = !is_unseen && leads_to(row.map(|it| before.active(it)));
         if sent.iter().any(|(option, _)| *option == "balloon") {
             vm.balloon_set_at = Some(now);
         }
         if vm.qemu.is_none() {
             vm.apply_configured();
         }
-        if is_revert {
-            vm.drop_configured_pending("memory");
-        }
-        let is_edit = |option| !((is_unseen || is_revert) && row.contains(option));
         // Once the agent has deleted the minimum, the dialog shows none, and deleting it again changes nothing in the file.
         let lacks_balloon = before.at_next_start("balloon").is_none();
         let is_seen = |setting: &Setting<'_>| !(lacks_balloon && *setting == ("balloon", None));
-        for setting in meant.iter().filter(|it| is_edit(&it.0) && is_seen(it)) {
-            if guest.tag == Some(PREPARING) && is_alone(setting.0, &sent) {
-                vm.configure_alone(setting, &before);
-            } else {
-                vm.configure(setting);
-            }
-        }
-        let rollback = vm.before_rollback.as_ref();
-        if let Some(cores) = rollback.and_then(|it| it.unchanged_cores(&after, now)) {
-            vm.configured.set_now("cores", Some(cores));
+        for setting in meant.iter().filter(|it| is_seen(it)) {
+            vm.configure(setting);
         }
         vm.has_opted_out |= was_managed && !vm.is_managed();
         match edit {
-            Edit::DeleteShares => vm.lost_shares_unmanaged |= !vm.is_managed(),
+            Edit::MinimumMemory(mib) if guest.has_ceiling => vm.configured_size = mib,
             Edit::Memory(mib) => {
                 vm.before_edit_to_agents_size = vm
                     .agents_sizes
                     .contains(&mib)
                     .then_some(vm.before_edit_to_agents_size.unwrap_or(size));
-                vm.preparation.record_edit(ceiling, mib);
                 // The edit drops a pending undo, so the `rightsize` stands, and can be undone again.
                 if std::mem::take(&mut vm.has_pending_undo) && !vm.config.is_pending("memory") {
                     vm.before_rightsize = Some(size);
@@ -133,6 +82,7 @@ impl World<'_> {
             Edit::OldValues => vm.has_admins_balloon = guest.balloon.is_none(),
             Edit::Resize(_)
             | Edit::MinimumMemory(_)
+            | Edit::DeleteShares
             | Edit::PutCoresBack
             | Edit::Cores(_)
             | Edit::ProcessorsDialog(_)
@@ -141,9 +91,6 @@ impl World<'_> {
         if guest.tag == Some(PREPARING) {
             vm.largest_edit = vm.largest_edit.max(vm.next_size());
         }
-        let keeps_size = (vm.next_size(), vm.next_cores()) == (size, cores);
-        // A copy that the agent has not seen yet gets its first preparation.
-        vm.record_take_back(now, ceiling, keeps_size && has_record);
         if guest.is_container() {
             vm.configured_size = vm.next_size();
         }
@@ -157,7 +104,6 @@ impl World<'_> {
             return;
         }
         let (lines, size) = (ConfigLines::new(&vm.text), vm.next_size());
-        let ceiling = vm.config.next().memory.0 as i64;
         let settings = options
             .into_iter()
             .filter(|option| lines.active(option).is_some() || vm.config.is_pending(option))
@@ -181,7 +127,6 @@ impl World<'_> {
         if !keeps_balloon {
             vm.drop_configured_pending(options[0]);
         }
-        vm.record_take_back(now, ceiling, vm.next_size() == size);
     }
 
     /// `qm set`, which in a stopped VM also applies all other pending values (QemuServer.pm: vmconfig_apply_pending).

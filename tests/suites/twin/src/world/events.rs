@@ -179,7 +179,6 @@ impl World<'_> {
         (vm.configured, vm.starts_at) = (configured, Some(now + 1));
         vm.largest_edit = vm.largest_edit.max(largest);
         vm.has_admins_balloon |= has_balloon;
-        vm.taken_back_at = None;
     }
 
     /// Starts and ends the QEMU with which `vzdump` reads the disks of a stopped VM (VZDump/QemuServer.pm:

@@ -8,7 +8,6 @@ mod edits;
 mod events;
 #[path = "../../../../models/files_in_memory.rs"]
 mod files;
-mod preparation;
 mod programs;
 mod qemu;
 mod qm;
@@ -30,7 +29,6 @@ use crate::day::{
 use crate::generate::RESERVE;
 pub(crate) use container::Container;
 pub(crate) use files::Files;
-pub(crate) use preparation::Preparation;
 pub(crate) use programs::{Programs, Victim};
 pub(crate) use qemu::{Qemu, Statistics, WATERMARK};
 pub(crate) use qm::{Setting, with_pending_applied};
@@ -51,12 +49,10 @@ pub(crate) enum Harm {
         need: i64,
         has: i64,
     },
+    /// QEMU does not start, here or on the target of a migration.
     StartRefused,
     /// The guest has lost a process, because the edit of the second `at` has left it less than the `need` that it had then.
-    Squeezed {
-        at: u32,
-        need: i64,
-    },
+    Squeezed { at: u32, need: i64 },
     /// Proxmox VE has refused a Revert that it would accept with the admin's own values.
     RevertRefused,
 }
@@ -120,8 +116,6 @@ pub(crate) struct Vm<'a> {
     pub(crate) demanded_balloons: Vec<i64>,
     /// The configured size to which the undo of `rightsize` must lead.
     pub(crate) before_rightsize: Option<i64>,
-    /// Whether a tool has deleted `shares` while the VM had not opted in.
-    pub(crate) lost_shares_unmanaged: bool,
     /// Whether the guest was managed, and the admin has opted it out.
     pub(crate) has_opted_out: bool,
     /// Whether a release has taken the guest out of `select.vms`.
@@ -130,7 +124,6 @@ pub(crate) struct Vm<'a> {
     pub(crate) agents_sizes: Vec<i64>,
     /// The configured size before the admin's last edit of `memory`, if that edit has set one of them.
     pub(crate) before_edit_to_agents_size: Option<i64>,
-    pub(crate) preparation: Preparation,
     /// The size of the running VM before an undo of `rightsize` for which the node lacked the memory.
     before_pending_undo: Option<i64>,
     /// Whether the pending `memory` comes from an undo of `rightsize`.
@@ -139,9 +132,6 @@ pub(crate) struct Vm<'a> {
     saved: Option<(String, ConfigLines)>,
     /// The snapshots by their seconds.
     snapshots: BTreeMap<u32, snapshots::Snapshot>,
-    before_rollback: Option<snapshots::BeforeRollback>,
-    /// The second at which a tool or Revert has taken the memory ceiling back, unless the admin has changed the VM since.
-    pub(crate) taken_back_at: Option<u32>,
     /// The second at which the admin has last set `balloon`.
     balloon_set_at: Option<u32>,
     pub(crate) qemu: Option<Qemu>,
@@ -273,13 +263,27 @@ impl Vm<'_> {
 
     /// The configured size at the next start.
     pub(crate) fn next_size(&self) -> i64 {
-        let memory = self.configured.at_next_start("memory");
-        memory.unwrap().parse().unwrap()
+        let value = |option| {
+            self.configured
+                .at_next_start(option)
+                .unwrap()
+                .parse::<i64>()
+                .unwrap()
+        };
+        value(self.size_option()).min(value("memory"))
+    }
+
+    fn size_option(&self) -> &'static str {
+        if self.guest.has_ceiling {
+            "balloon"
+        } else {
+            "memory"
+        }
     }
 
     /// The earlier size that the running VM keeps, according to the manual, although the admin has set a larger one.
     pub(crate) fn size_until_power_cycle(&self) -> Option<i64> {
-        (self.preparation.size_below_edited_ceiling()).or(self.before_pending_undo)
+        self.before_pending_undo
     }
 
     /// The fewest vCPUs that the admin has configured: at the creation, for the running VM, or for its next start.
@@ -327,7 +331,6 @@ impl<'a> World<'a> {
             has_admins_balloon: false,
             demanded_balloons: Vec::new(),
             before_rightsize: None,
-            lost_shares_unmanaged: false,
             has_opted_out: !guest.opts_in()
                 && matches!(
                     guest.begins,
@@ -338,13 +341,10 @@ impl<'a> World<'a> {
             is_released: false,
             agents_sizes: Vec::new(),
             before_edit_to_agents_size: None,
-            preparation: Preparation::default(),
             before_pending_undo: None,
             has_pending_undo: false,
             saved: None,
             snapshots: BTreeMap::new(),
-            before_rollback: None,
-            taken_back_at: None,
             balloon_set_at: None,
             qemu: None,
             container: None,
@@ -527,7 +527,7 @@ impl<'a> World<'a> {
         let sizes = self.resized.iter().filter_map(|event| match event.what {
             What::Edit {
                 vm: id,
-                edit: Edit::Memory(mib),
+                edit: Edit::Memory(mib) | Edit::MinimumMemory(mib),
             } if id == vm.guest.id => Some(mib),
             _ => None,
         });
@@ -543,8 +543,9 @@ impl<'a> World<'a> {
         let before_pending = before.filter(|_| vm.runs() && next != vm.configured_size);
         vm.before_rightsize = size.and(before_pending.or(Some(next)));
         let size = size.or(before).unwrap_or(next);
-        vm.configured.set_now("memory", Some(&size.to_string()));
-        let is_pending_undo = is_undo && vm.config.is_pending("memory");
+        let option = vm.size_option();
+        vm.configured.set_now(option, Some(&size.to_string()));
+        let is_pending_undo = is_undo && vm.config.is_pending(option);
         let may_wait = is_pending_undo && self.lacks_memory_for(id, size);
         let vm = self.vm_mut(id);
         vm.has_pending_undo = is_pending_undo;
@@ -553,11 +554,16 @@ impl<'a> World<'a> {
         if vm.qemu.as_ref().is_none_or(is_live) {
             vm.configured_size = size;
         }
-        let what = What::Edit {
-            vm: id,
-            edit: Edit::Memory(size),
+        let edit = match vm.guest.has_ceiling {
+            false => Edit::Memory(size),
+            true if size > next => Edit::MinimumMemory(size),
+            // `qm set` would squeeze the running guest, and so make the day without the agent worse.
+            true => return,
         };
-        self.resized.push(Event { at, what });
+        self.resized.push(Event {
+            at,
+            what: What::Edit { vm: id, edit },
+        });
     }
 
     fn step_vm(&mut self, index: usize, load: Load) {
@@ -575,6 +581,13 @@ impl<'a> World<'a> {
                 }
             }
             (Place::Leaving { until }, ..) if now >= *until => {
+                if vm
+                    .qemu
+                    .as_ref()
+                    .is_some_and(|qemu| qemu.vcpus > vm.config.plugged_vcpus())
+                {
+                    self.harms.push((id, Harm::StartRefused));
+                }
                 self.stop(id);
                 self.move_file(id, Place::Gone);
             }
@@ -623,11 +636,14 @@ impl<'a> World<'a> {
         (vm.starts_at, vm.configured_size) = (None, vm.next_size());
         vm.apply_configured();
         (vm.before_pending_undo, vm.has_pending_undo) = (None, false);
-        vm.preparation.record_start();
         if vm.guest.is_container() {
             vm.container = Some(Container::start(&vm.config, now));
         // QemuServer.pm: config_to_command, and the checks of QEMU itself.
-        } else if vm.config.plugged_vcpus() > vm.config.max_vcpus() {
+        } else if vm.config.plugged_vcpus()
+            > vm.config
+                .vcpu_slots
+                .map_or(vm.config.all_cores(), |slots| slots.count())
+        {
             self.harms.push((id, Harm::StartRefused));
         } else {
             vm.qemu = Some(Qemu::start(vm.guest, &vm.config, now));

@@ -13,24 +13,6 @@ pub(super) struct Snapshot {
     has_admins_balloon: bool,
 }
 
-/// The CPU of a VM that had its configured `cores` as `vcpus` until the rollback of the second `at`.
-#[derive(Debug, Clone)]
-pub(super) struct BeforeRollback {
-    at: u32,
-    ceiling: String,
-    cores: String,
-}
-
-impl BeforeRollback {
-    /// The configured cores that stay, if an edit has given `file` the same CPU options again before any program could read it. The
-    /// file then shows only a new `vmgenid`, which an admin can also set.
-    pub(super) fn unchanged_cores(&self, file: &ConfigLines, now: u32) -> Option<&str> {
-        let is_same = file.active("cores") == Some(&self.ceiling)
-            && file.active("vcpus") == Some(&self.cores);
-        (now == self.at && is_same).then_some(&self.cores)
-    }
-}
-
 fn name(second: u32) -> String {
     format!("s{second:05}")
 }
@@ -79,15 +61,6 @@ impl World<'_> {
         };
         self.stop(id);
         let (now, vm) = (self.now, self.vm_mut(id));
-        let (file, cores) = (ConfigLines::new(&vm.text), vm.configured.active("cores"));
-        let ceiling = file
-            .active("cores")
-            .filter(|_| file.active("vcpus") == cores);
-        vm.before_rollback = ceiling.zip(cores).map(|(ceiling, cores)| BeforeRollback {
-            at: now,
-            ceiling: ceiling.to_owned(),
-            cores: cores.to_owned(),
-        });
         let notes: String = first_section(&vm.text)
             .filter(|line| is_note(line))
             .collect();
@@ -100,7 +73,6 @@ impl World<'_> {
             vm.configured.set_now(option, Some(&value));
         }
         vm.has_admins_balloon |= snapshot.has_admins_balloon;
-        vm.taken_back_at = None;
         self.write_config(id, &lines.text());
     }
 }
