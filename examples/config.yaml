@@ -87,9 +87,9 @@ profiles:
       # profile.
       shrink: auto
       # auto        the balloon, and above it virtio-mem or DIMMs if the VM has them; the option "memory" of a container. A new
-      #             preparation adds virtio-mem to a VM that is known to take it, and never a ceiling
-      # virtio-mem  the balloon, and above "memory" a virtio-mem device in "args"; a preparation replaces a ceiling with it
-      # balloon     the balloon only; a preparation raises "memory" to the maximum, as a ceiling
+      #             preparation adds virtio-mem to a VM that is known to take it
+      # virtio-mem  the balloon, and above "memory" a virtio-mem device in "args"
+      # balloon     the balloon only; to grow, the VM needs a higher "memory" as a ceiling, which you set
       # dimm        DIMMs only; guests rarely give them back
       # off         the agent does not change memory
       method: auto
@@ -118,7 +118,7 @@ profiles:
 
     # Whether the agent sets the options that a VM needs to reach its limits, as "vm-autoscale manage --prepare" does. They take
     # effect with the next power cycle ("qm reboot"). The agent restores what a tool takes back, and acts only with "mode: auto".
-    # An edit of "cores" or "memory" in Proxmox VE then sets the configured size. In a container, "cores" then follows cpu.max.
+    # "cores" and "memory" of a VM stay as they are. In a container, "cores" then follows cpu.max.
     prepare: false
 
     # The use of the QEMU guest agent in a Linux VM with "agent: 1". It starts no program in the guest.
