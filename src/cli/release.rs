@@ -35,7 +35,7 @@ use vm_autoscale_record::logging;
 
 const AFTER_HELP: &str = "The emergency stop is `vm-autoscale release --all`: it pauses the node until all guests are released. A guest stays \
     released until `vm-autoscale manage`, even if select.vms lists it. The settings of `prepare` stay without --undo-prepare. A VM whose configured size \
-    does not fit into the node stays managed until enough memory is free; the exit code is then 3.";
+    does not fit into the node stays managed until enough memory is free, and so does a guest while it uses its growth; the exit code is then 3.";
 
 #[derive(Debug, clap::Args)]
 // Without this, clap creates a group for the struct that contains every argument.
@@ -47,7 +47,7 @@ pub(super) struct Args {
     /// Also release guests of other nodes; a node that is down does so when it is back. With --all: every guest of the cluster
     #[arg(long, conflicts_with = "cancel")]
     cluster: bool,
-    /// Restore the configured memory even if the node has too little free; its OOM killer can then end VMs
+    /// Do not wait for free memory on the node, or for the end of a guest's growth; the node's OOM killer can then end VMs
     #[arg(long, conflicts_with = "cancel")]
     force: bool,
     /// Also revert the options that `prepare` has set; a running VM then needs a power cycle (`qm reboot`)
@@ -464,6 +464,21 @@ fn release(
         Reply::Waiting(waiting) if waiting.lacks.is_some() => return Ok(Progress::LacksMemory),
         Reply::Waiting(waiting) => waiting,
     };
+    if waiting.growth.is_some() {
+        let meanwhile = match offline {
+            Some(_) => {
+                "Without the agent, it can get a neighbour killed, and its snapshots with RAM can fail. `systemctl start vm-autoscale` \
+                        finishes the release when the guest needs less"
+            }
+            None => {
+                "The agent keeps scaling it, and finishes the release when the guest needs less"
+            }
+        };
+        return Err(Failure::attention(format!(
+            "{kind} {vm} is not released yet: {}. {meanwhile}, or has stopped. --force leaves the growth in place",
+            waiting.why
+        )));
+    }
     let steps = match kind {
         GuestKind::Lxc => " (memory is taken from a container in small steps)",
         GuestKind::Qemu => "",

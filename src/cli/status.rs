@@ -214,10 +214,12 @@ fn problem_lines(state: &State) -> Vec<String> {
     for problem in &state.problems {
         match Problem::from(problem.what.clone()) {
             // The guest can be unmanaged, and then has no row.
-            Problem::Killed(Some(vm)) | Problem::Rightsized(vm) => {
+            Problem::Killed(Some(vm)) | Problem::Rightsized(vm) | Problem::Shortage(vm) => {
                 lines.push(format!("Guest {vm}: {}", problem.why))
             }
-            Problem::Killed(None) => lines.push(format!("Node {}: {}", state.node, problem.why)),
+            Problem::Killed(None) | Problem::SaveGuard => {
+                lines.push(format!("Node {}: {}", state.node, problem.why))
+            }
             _ => {}
         }
     }

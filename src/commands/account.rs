@@ -14,7 +14,7 @@ use super::Context;
 use vm_autoscale_decide::{self as decide, Learned};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
-use vm_autoscale_model::{MemoryAccount, Mib, NodeName, Settings, VmId, lock};
+use vm_autoscale_model::{Hindrance, MemoryAccount, Mib, NodeName, Settings, VmId, lock};
 use vm_autoscale_observe::{Readings, snapshot_of_node};
 use vm_autoscale_plans::HeldMemory;
 use vm_autoscale_record::State;
@@ -162,12 +162,27 @@ pub(crate) fn account_without_daemon(
     settings: &Settings,
 ) -> Account {
     let snapshot = snapshot_of_node(layout, node)?;
-    let known = State::read(&layout.state_file())
-        .map(|state| state.vms)
-        .unwrap_or_default();
-    let mut learned = Learned::with_boots(known.iter().map(|vm| (vm.vmid, vm.last_boot)));
+    let state = State::read(&layout.state_file()).ok();
+    let known = state.iter().flat_map(|state| &state.vms);
+    let mut learned = Learned::with_boots(known.clone().map(|vm| (vm.vmid, vm.last_boot)));
     let plan = decide::plan(&snapshot, &mut learned, settings, snapshot.at);
-    plan.account.map_err(|why| why.to_string())
+    let mut account = plan.account.map_err(|why| why.to_string())?;
+    // One reading shows neither peaks nor what the agent has reclaimed, so the figures of a running agent replace its own.
+    if state
+        .as_ref()
+        .is_some_and(|state| state.has_process() && !state.is_old(snapshot.at))
+    {
+        for (vm, range) in known.flat_map(|vm| vm.ranges.iter().map(|range| (vm.vmid, range))) {
+            account
+                .counts_on
+                .managed
+                .extend(range.counts_on().map(|most| (vm, most)));
+            if let Some(Hindrance::NodeLacksMemory { obstacle, .. }) = range.hindrance {
+                account.counts_on.obstacle = obstacle;
+            }
+        }
+    }
+    Ok(account)
 }
 
 #[cfg(test)]

@@ -20,7 +20,6 @@ use vm_autoscale_cluster::{self as cluster, AgentReport, Mounted, SharedSettings
 use vm_autoscale_config::LoadError;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{NoAnswer, clock, pools};
-use vm_autoscale_model::present::detail;
 use vm_autoscale_model::{
     Actor, Command, Event, EventKind, GuestKind, Mib, NodeName, PauseScope, ReleaseWarning,
     Selection, Settings, VmId, VmName, VmRef,
@@ -119,7 +118,7 @@ pub(super) async fn vm_ref(executor: &Executor, vm: VmId) -> VmRef {
     }
 }
 
-/// Releases the guest `vm` of this `kind`, in one attempt. Without `force`, a release for which the node lacks memory is
+/// Releases the guest `vm` of this `kind`, in one attempt. Without `force`, a release that waits for memory is
 /// left to the next agent.
 pub(crate) async fn release(
     _lock: &NodeLock,
@@ -181,7 +180,7 @@ async fn restore_or_store(
     let release = Release::new(guest.id, Actor::Root, force);
     let finished = match attempt::attempt(context, release).await {
         Ok(finished) => finished,
-        Err(Refusal::LacksMemory(lacks)) => {
+        Err(Refusal::Waits(wait)) => {
             let id = command_id();
             let request = StoredRelease {
                 id,
@@ -192,9 +191,10 @@ async fn restore_or_store(
             requests::store(layout, guest.id, request).await?;
             return Ok(Reply::Waiting(Waiting {
                 id,
-                why: detail::release_lacks_memory(lacks),
+                why: wait.sentence(),
                 next_try: None,
-                lacks: Some(lacks),
+                lacks: wait.lacks(),
+                growth: wait.growth(),
             }));
         }
         Err(why) => return Err(problem(guest.id, why).message),

@@ -1,11 +1,45 @@
 //! Starts, ends and reads the pause of this node or of the cluster. The file accesses run in a thread that may block.
 
+use std::time::Duration;
+
+use tokio::time::Instant;
+
 use super::{Daemon, queue, records};
 use vm_autoscale_api::{ApiProblem, CommandResult, Paused, ProblemCode, Request, Resumed};
 use vm_autoscale_cluster::{Mounted, pause};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{clock, pools};
 use vm_autoscale_model::{Actor, NodeName, Pause, PauseScope};
+
+/// The reason of the pause with which `release --all` begins.
+pub(crate) const RELEASE_PAUSE: &str = "`vm-autoscale release --all` is running";
+/// The time without a release after which that command counts as interrupted.
+const ABANDONED_AFTER: Duration = Duration::from_secs(20);
+
+/// Ends the `pause` of a `release --all` that was interrupted. It would keep all guests from growing.
+pub(super) fn end_if_abandoned(daemon: &mut dyn Daemon, pause: Option<&Pause>) {
+    let Some(pause) = pause.filter(|pause| pause.reason == RELEASE_PAUSE) else {
+        return;
+    };
+    let is_active = daemon.activity().releases.has_unanswered()
+        || clock::now().since(pause.since) < ABANDONED_AFTER / 2;
+    let queue = daemon.queue();
+    if !is_active && queue.last_release.elapsed() < ABANDONED_AFTER {
+        return;
+    }
+    queue.last_release = Instant::now();
+    if !is_active && queue.writes {
+        let work = end(daemon.context().layout, PauseScope::Node);
+        queue::spawn(daemon, work, |daemon, result| {
+            if result.is_ok_and(|resumed| resumed.was_paused) {
+                daemon.queue().needs_decision = true;
+                tracing::info!(
+                    "`vm-autoscale release --all` was interrupted, so its pause has ended; repeat it for the guests that are left"
+                );
+            }
+        });
+    }
+}
 
 pub(super) fn pause(daemon: &mut dyn Daemon, request: Request, scope: PauseScope, reason: String) {
     records::record_start(daemon, &request);

@@ -45,7 +45,7 @@ pub(crate) struct Queue {
     /// `None` if the locks cannot be watched, or in a dry run.
     locks: Option<LockWatch>,
     /// Whether this is no dry run.
-    writes: bool,
+    pub(super) writes: bool,
     /// Whether the daemon is stopping.
     pub(super) is_closed: bool,
     /// Whether a command or a reload has outdated the last decision.
@@ -60,6 +60,8 @@ pub(crate) struct Queue {
     ),
     running_tasks: usize,
     latest_start: Instant,
+    /// The last time at which a sender waited for a release.
+    pub(super) last_release: Instant,
     pub(super) applying: Applying,
     pub(super) repairs: Repairs,
     pub(crate) account: Arc<SharedAccount>,
@@ -81,6 +83,7 @@ impl Default for Queue {
             steps: mpsc::unbounded_channel(),
             running_tasks: 0,
             latest_start: Instant::now(),
+            last_release: Instant::now(),
             applying: Applying::default(),
             repairs: Repairs::default(),
             account: Arc::default(),
@@ -242,6 +245,7 @@ pub(crate) fn decided(daemon: &mut dyn Daemon, snapshot: &Snapshot, recommended:
             daemon.queue().held.push(held);
         }
     }
+    super::pause::end_if_abandoned(daemon, snapshot.cluster.pause.as_ref());
     next_start::check_changed(daemon);
     ranges::follow(daemon, snapshot);
     selections::compare_if_due(daemon);

@@ -11,14 +11,15 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::logged_figure::LoggedFigure;
 use super::next_start::{is_free, state_of};
 use super::{Context, Daemon, GUESTS_AT_ONCE, assess, prepare, queue};
 use vm_autoscale_host::pools;
 use vm_autoscale_model::present::{self, overridden_by_manage, stays_released};
 use vm_autoscale_model::{
-    CapabilityCause, ConfiguredOptions, FailedPlug, GuestKind, Hindrance, LastBoot, MemoryAccount,
-    Mib, Power, Reason, Resource, ScalingRange, Selection, Settings, Snapshot, UserLimits, VmId,
-    VmView,
+    CapabilityCause, ConfiguredOptions, CountsOn, FailedPlug, GuestKind, Hindrance, LastBoot,
+    MemoryAccount, Mib, Power, Reason, Resource, ScalingRange, Selection, Settings, Snapshot,
+    UserLimits, VmId, VmView,
 };
 use vm_autoscale_plans::{Assessment, Due, Prepare};
 use vm_autoscale_pve::VmConfig;
@@ -60,6 +61,9 @@ struct GuestRanges {
     ranges: Arc<[ScalingRange]>,
     /// The last line of each resource in the journal.
     logged: BTreeMap<Resource, String>,
+    counts_on: LoggedFigure,
+    /// See [`Assessment::has_own_limits`].
+    has_own_limits: bool,
     /// The notes of its preparations that the journal has.
     notes: BTreeSet<String>,
     /// Whether the guest was managed at the start of the agent, which would otherwise log two lines for each guest.
@@ -72,6 +76,37 @@ struct GuestRanges {
     failed: Option<Instant>,
 }
 
+impl GuestRanges {
+    /// Updates the memory that `vm` can count on. That follows the needs of all guests, and is no reason for a new assessment.
+    fn follow_node(&mut self, vm: &VmView, node: &CountsOn, now: Instant) {
+        let memory = self
+            .ranges
+            .iter()
+            .position(|range| range.counts_on().is_some());
+        let (Some(index), Some(&most)) = (memory, node.managed.get(&vm.id)) else {
+            return;
+        };
+        let mut range = &self.ranges[index];
+        let figure = most.min(Mib::from_f64(range.max));
+        let is_outdated = match range.hindrance {
+            Some(Hindrance::NodeLacksMemory { obstacle, .. }) => obstacle != node.obstacle,
+            _ => false,
+        };
+        if is_outdated || range.counts_on() != Some(figure) {
+            let ranges = Arc::make_mut(&mut self.ranges);
+            ranges[index].note_node(vm.id, most, node.obstacle, self.has_own_limits);
+            range = &ranges[index];
+        }
+        let uses = vm.memory.need.value().map(|it| it.need);
+        if self
+            .counts_on
+            .is_news(figure, uses.unwrap_or_default(), now)
+        {
+            log(vm.kind(), vm.id, &[range]);
+        }
+    }
+}
+
 /// What the ranges of a guest depend on, besides the settings.
 #[derive(PartialEq)]
 struct Facts {
@@ -82,7 +117,6 @@ struct Facts {
     leaves_vcpus_offline: bool,
     offline_memory: Option<Mib>,
     is_ceiling_too_high: bool,
-    is_range_short: bool,
     /// Whether a ceiling on this node counts in full, because its VM is new and has not booted yet.
     awaits_boot: bool,
     last_boot: Option<LastBoot>,
@@ -174,6 +208,9 @@ pub(super) fn follow(daemon: &mut dyn Daemon, snapshot: &Snapshot) {
             ..GuestRanges::default()
         };
         let guest = ranges.guests.entry(vm.id).or_insert_with(new);
+        if let Some(account) = &account {
+            guest.follow_node(vm, &account.counts_on, now);
+        }
         if !is_free(daemon, vm.id) || matches!(vm.power, Power::Unknown(_)) {
             continue;
         }
@@ -275,7 +312,6 @@ fn facts(
             .is_some_and(|account| account.boots.values().any(LastBoot::is_unknown))
             && is_ceiling_too_high,
         failed_plug: account.and_then(|account| account.failed_plugs.get(&vm.id).copied()),
-        is_range_short: account.is_some_and(|account| account.short_ranges.contains_key(&vm.id)),
         is_ceiling_too_high,
     })
 }
@@ -330,6 +366,7 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
         return;
     };
     guest.due = assessment.due();
+    guest.has_own_limits = assessment.has_own_limits;
     let mut ranges = assessment.reach.ranges;
     if facts.leaves_vcpus_offline {
         ranges
@@ -365,10 +402,10 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
         if is_passing {
             continue;
         }
-        // The memory that the node can spare follows the needs of all guests, so another amount is no news.
-        let line = match range.hindrance {
-            Some(Hindrance::NodeLacksMemory { .. }) => format!("short of {}", range.max),
-            _ => range.text.clone(),
+        // Another figure is news only by the rule of `LoggedFigure`.
+        let line = match range.counts_on() {
+            Some(_) => format!("{} to {}, {}", range.least, range.max, range.shrinks_always),
+            None => range.text.clone(),
         };
         let is_news = match guest.logged.insert(range.resource, line.clone()) {
             Some(logged) => logged != line,
@@ -376,12 +413,13 @@ fn accept(daemon: &mut dyn Daemon, vm: VmId, assessment: Assessment) {
                 !guest.is_from_start && !is_plain || range.needs_attention || range.max > range.size
             }
         };
+        if is_news && range.resource == Resource::Memory {
+            guest.counts_on = LoggedFigure::new(range.counts_on());
+        }
         news.extend(is_news.then_some(range));
     }
     log(kind, vm, &news);
-    let has_hindrance = ranges.iter().any(|range| {
-        range.most < range.max || matches!(range.hindrance, Some(Hindrance::NodeLacksMemory { .. }))
-    });
+    let has_hindrance = ranges.iter().any(|range| range.most < range.max);
     guest.again = guest.again.filter(|_| has_hindrance || waits);
     guest.ranges = ranges.into();
     if is_new_and_plain {

@@ -18,7 +18,7 @@ use vm_autoscale_cluster::ReleaseRequest;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{Command, EventKind, VmId};
-use vm_autoscale_plans::{Refusal, Release};
+use vm_autoscale_plans::{MemoryWait, Refusal, Release};
 
 pub(super) use machine::{Place, Releases, StoredRelease};
 pub(crate) use requests::stored_releases;
@@ -104,6 +104,9 @@ fn step(daemon: &mut dyn Daemon, vm: VmId, input: Input<Reply>) {
         now: Instant::now(),
         wall_clock: clock::now(),
     };
+    if matches!(input, Input::Request { .. }) {
+        daemon.queue().last_release = at.now;
+    }
     let has_news = matches!(input, Input::Ended(_) | Input::Cancel(_));
     let effects = daemon.activity_mut().releases.step(at, input);
     if has_news {
@@ -114,7 +117,7 @@ fn step(daemon: &mut dyn Daemon, vm: VmId, input: Input<Reply>) {
             Effect::Attempt(attempt) => {
                 let work = run_attempt(daemon.context(), at, attempt);
                 queue::spawn(daemon, work, move |daemon, end| {
-                    if !matches!(end, Ok(AttemptEnd::NoCapacity(_))) {
+                    if !matches!(end, Ok(AttemptEnd::Waits(MemoryWait::NodeLacks(_)))) {
                         daemon.drop_readings(vm);
                     }
                     step(
@@ -189,7 +192,7 @@ async fn run_attempt(
     remove_request(layout.clone(), at, Place::Cluster).await;
     match attempt::attempt(&context, release).await {
         Ok(result) => Ok(AttemptEnd::Released(result)),
-        Err(Refusal::LacksMemory(lacks)) => Ok(AttemptEnd::NoCapacity(lacks)),
+        Err(Refusal::Waits(wait)) => Ok(AttemptEnd::Waits(wait)),
         Err(why) => Err(problem(vm, why).message),
     }
 }

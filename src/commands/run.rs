@@ -7,13 +7,12 @@ use super::{Context, next_start};
 use vm_autoscale_api::{ApiProblem, ProblemCode};
 use vm_autoscale_cluster::{Denied, Mounted, OwnedConfig, may_fail_over};
 use vm_autoscale_host::pools;
-use vm_autoscale_model::present::detail;
 use vm_autoscale_model::{
     MemoryAccount, Mib, NodeName, OutcomeCause, Settings, VmId, has_excluding_tag,
 };
 use vm_autoscale_observe::{ContainerReadings, VmReadings, start_nodes};
 use vm_autoscale_plans::{
-    Assessment, CommandReadings, GuestCommand, Inputs, Needed, Plan, PrepareOrder, Refusal,
+    Assessment, CommandReadings, GuestCommand, Inputs, Needed, Plan, PrepareOrder, Refusal, Step,
 };
 use vm_autoscale_pve::Datacenter;
 use vm_autoscale_report::tagged_sizes;
@@ -54,6 +53,9 @@ pub(super) async fn run_after_tick<C: GuestCommand + Send + 'static>(
             let result = Box::pin(result).await?;
             next_start::log(vm, &result.repairs);
             command.note(result);
+            if matches!(step, Step::LowerBalloon(_)) {
+                readings.vm = None;
+            }
         }
         if plan.is_last {
             return Ok(());
@@ -165,6 +167,8 @@ pub(crate) fn assess(
 ) -> Result<Assessment, Refusal> {
     let mut readings = CommandReadings {
         vm: readings.map(Ok),
+        // The account has each managed container.
+        container: Some(Err(String::new())),
         ..CommandReadings::default()
     };
     let assess =
@@ -182,7 +186,7 @@ pub(super) fn problem(vm: VmId, refusal: Refusal) -> ApiProblem {
         Refusal::Conflict(why) => (ProblemCode::Conflict, why),
         Refusal::Unavailable(why) => (ProblemCode::Unavailable, why),
         Refusal::Failed(why) => (ProblemCode::Failed, why),
-        Refusal::LacksMemory(lacks) => (ProblemCode::Conflict, detail::release_lacks_memory(lacks)),
+        Refusal::Waits(wait) => (ProblemCode::Conflict, wait.sentence()),
         Refusal::Needs(reading) => (
             ProblemCode::Failed,
             format!("the reading {reading:?} is missing"),

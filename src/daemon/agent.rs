@@ -15,19 +15,20 @@ use super::huge_pages::HugePages;
 use super::inputs::Inputs;
 use super::learning::Learning;
 use super::records::Records;
+use super::saves::GuardedSaves;
 use super::services::Services;
 use super::startup::{from_disk, name_of_node};
 use super::weekly::WeeklySummary;
 use super::{DaemonError, Options};
 use crate::commands::{self, Activity, Daemon, Queue};
-use vm_autoscale_act::{Executor, ExecutorUpdate, SaveGuard};
+use vm_autoscale_act::{Executor, ExecutorUpdate};
 use vm_autoscale_cluster::{AgentReport, AppliedChange};
 use vm_autoscale_decide as decide;
 use vm_autoscale_host::clock;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    Change, ChangeResult, ClusterFindings, EventKind, Mib, Moment, NodeName, Outcome, Plan,
-    Reading, Resource, Selection, Snapshot, VmId, VmView,
+    Change, ChangeResult, ClusterFindings, EventKind, FileUpdate, Mib, Moment, NodeName, Outcome,
+    Plan, Problem, Reading, Resource, Selection, Snapshot, VmId, VmView,
 };
 use vm_autoscale_observe::Readings;
 use vm_autoscale_pve::ladder::DimmLimits;
@@ -73,21 +74,6 @@ impl Process {
     }
 }
 
-fn guard_saves(process: &Process) -> Option<SaveGuard> {
-    let Process { layout, node, .. } = process;
-    let started = process
-        .writes()
-        .then(|| SaveGuard::start(layout, node, None))?;
-    let warn = |why: &std::io::Error| {
-        tracing::warn!(
-            "cannot watch {}: {why}; a snapshot with RAM of a grown VM can fail and block later snapshots; raise \
-             fs.inotify.max_user_instances if that is the cause, and restart the agent",
-            layout.vm_locks().display()
-        );
-    };
-    started.inspect_err(warn).ok()
-}
-
 /// The state that the agent keeps between ticks.
 pub(super) struct Agent {
     pub(super) process: Process,
@@ -102,7 +88,7 @@ pub(super) struct Agent {
     failover: FailoverWatch,
     huge_pages: HugePages,
     /// `None` in a dry run and for a single decision.
-    save_guard: Option<SaveGuard>,
+    saves: Option<GuardedSaves>,
 }
 
 impl Agent {
@@ -149,7 +135,7 @@ impl Agent {
             services: Services::new(&process.layout),
             weekly: WeeklySummary::default(),
             huge_pages: HugePages::default(),
-            save_guard: None,
+            saves: None,
             process,
             config,
             learning,
@@ -159,7 +145,10 @@ impl Agent {
 
     /// Reads the node and its VMs for the first time, and opens the sockets.
     pub(super) async fn start(&mut self) -> Result<(), DaemonError> {
-        self.save_guard = guard_saves(&self.process);
+        self.saves = self
+            .process
+            .writes()
+            .then(|| GuardedSaves::start(&self.process));
         self.recover().await;
         if self.process.writes() {
             let Process { layout, node, .. } = &self.process;
@@ -273,6 +262,11 @@ impl Agent {
         self.inputs
             .complete(&mut readings, &self.process.layout, settings, samples);
         self.commands.account.fill_in(&mut readings);
+        if let Some(saves) = &mut self.saves {
+            let fault = saves.check(&self.process);
+            readings.host.demand.are_saves_unguarded = fault.is_some();
+            self.records.problems.set_problem(Problem::SaveGuard, fault);
+        }
         if let Reading::Known { value: others, .. } = &mut readings.others {
             self.failover.correct(others, &settings.host);
         }
@@ -567,6 +561,7 @@ impl Agent {
             let executor = &self.changes.executor;
             executor.leave_oom_scores(&snapshot, &plan).await;
         }
+        self.restore_auto_ballooning().await;
         self.changes.executor.close_gaps().await;
         self.inputs.observer.finish_visits().await;
         for (vm, size) in reduced {
@@ -577,14 +572,38 @@ impl Agent {
             let report = self.own_report();
             self.inputs.cluster.stop(report).await;
         }
-        if let Some(guard) = self.save_guard.take() {
-            guard.stop().await;
+        if let Some(saves) = self.saves.take() {
+            saves.stop().await;
         }
         let why = why.to_owned();
         self.record_event(None, EventKind::Stopped { why });
         self.close().await;
         // This comes last, because a program can be stuck in the kernel.
         self.inputs.programs.stop().await;
+    }
+
+    /// Gives the VMs their `balloon` back, if the node needs auto-ballooning while no agent runs.
+    async fn restore_auto_ballooning(&mut self) {
+        let vms = std::mem::take(&mut self.changes.safeguards.needs_auto_ballooning);
+        let deadline = Instant::now() + super::STOP_WITHIN;
+        for vm in vms {
+            let executor = &self.changes.executor;
+            let tags = self.guests().vm_ref(vm).tags;
+            let restore = async {
+                let slot = executor.free_slot(true)?;
+                executor
+                    .update_file(vm, FileUpdate::RestoreBalloon, &tags, slot)
+                    .await
+                    .result
+                    .ok()
+            };
+            if !matches!(timeout_at(deadline, restore).await, Ok(Some(()))) {
+                tracing::warn!(
+                    VMID = vm.get(),
+                    "VM {vm} stays without auto-ballooning, which this node needs while the agent is stopped; `vm-autoscale release {vm} --offline` restores it"
+                );
+            }
+        }
     }
 
     /// Processes reports until no change and no command is in progress. A change or a command that started more than

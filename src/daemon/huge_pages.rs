@@ -1,4 +1,4 @@
-//! Sets [`khugepaged`] when the agent first reclaims memory from a VM, and restores it when the node has no managed guest left.
+//! Prepares [`khugepaged`] as soon as a VM is managed, sets it when the agent first reclaims memory from one, and restores it when the node has no managed guest left.
 
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::{khugepaged, pools};
@@ -7,6 +7,7 @@ use vm_autoscale_model::{Amount, Change, GuestKind, Plan, SetBy, Snapshot, VmVie
 /// What a tick asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
+    Prepare,
     StopRefills,
     Restore,
 }
@@ -32,8 +33,11 @@ fn step_for(snapshot: &Snapshot, plan: &Plan) -> Option<Step> {
         // The list of guests can be incomplete while /etc/pve does not answer.
         return (snapshot.cluster.quorate.get() == Some(true)).then_some(Step::Restore);
     }
-    here.any(|vm| inflates_balloon(vm, plan))
-        .then_some(Step::StopRefills)
+    if here.clone().any(|vm| inflates_balloon(vm, plan)) {
+        return Some(Step::StopRefills);
+    }
+    here.any(|vm| vm.kind() == GuestKind::Qemu)
+        .then_some(Step::Prepare)
 }
 
 /// Whether the agent holds `vm` below its `memory`, or is about to. The ceiling of a preparation counts too.
@@ -52,11 +56,13 @@ fn inflates_balloon(vm: &VmView, plan: &Plan) -> bool {
 
 async fn make(step: Step, layout: Layout) {
     let made = pools::KHUGEPAGED.run(move || match step {
+        Step::Prepare => khugepaged::keep_huge_pages_whole(&layout).map(|()| false),
         Step::StopRefills => khugepaged::stop_refills(&layout),
         Step::Restore => khugepaged::restore(&layout),
     });
     match (step, made.await.map_err(std::io::Error::other).flatten()) {
-        (_, Ok(false)) => {}
+        // `StopRefills` tries again, and reports a failure.
+        (Step::Prepare, _) | (_, Ok(false)) => {}
         (Step::StopRefills, Ok(true)) => tracing::info!(
             "khugepaged now has max_ptes_none 0, so that reclaimed memory stays free; `vm-autoscale release --all` restores it"
         ),

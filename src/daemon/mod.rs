@@ -24,6 +24,7 @@ mod publish;
 mod records;
 mod reports;
 mod runtimes;
+mod saves;
 mod services;
 mod spent;
 mod startup;

@@ -15,7 +15,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use nix::sys::statvfs::statvfs;
 use serde::Serialize;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::UnixStream;
@@ -31,6 +30,7 @@ use vm_autoscale_host::file::read_text;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::present::counted;
 use vm_autoscale_model::{Amount, Change, Method, Mib, NodeName, Reason, Settings, VmId, sanitize};
+use vm_autoscale_pve::failover::storage_for_disks;
 use vm_autoscale_pve::{Cgroup, CommandLimits, Pvesh, Qm, pmxcfs, qmp};
 
 /// The memory of the VM, its QEMU process and its initramfs.
@@ -39,7 +39,7 @@ const NEEDED: Mib = Mib(MEMORY.0 + 256);
 const RECLAIMED: Mib = Mib(512);
 /// The memory that the test plugs through virtio-mem. The guest does not touch it.
 const PLUGGED: Mib = Mib(512);
-/// The free space that the snapshot needs on the storage `local`. It writes a quarter of that.
+/// The free space that the snapshot needs on its storage. It writes a quarter of that.
 const SNAPSHOT_SPACE: Mib = Mib(4096);
 /// The time limit for the boot, which is slow without KVM.
 const BOOTS_WITHIN: Duration = Duration::from_secs(300);
@@ -227,19 +227,18 @@ impl SelfTest<'_> {
 
     /// Takes a snapshot of the grown VM. The guard refuses or cancels it unless it has enlarged the volume in time.
     async fn snapshot(&self, vms: &TestVms<'_>, vm: VmId) -> Result<(StepResult, String)> {
-        // A VM without disks is saved to `local` (QemuConfig.pm: find_vmstate_storage).
-        let local = statvfs(&self.layout.root().join("var/lib/vz"));
-        let free = local.map(|it| Mib::from_bytes(it.blocks_available() * it.fragment_size()));
-        if free.is_ok_and(|free| free < SNAPSHOT_SPACE) {
-            let why = format!("skipped: the storage `local` has less than {SNAPSHOT_SPACE} free");
+        // Real VMs are saved to the storage of a disk (QemuConfig.pm: find_vmstate_storage).
+        let storage = storage_for_disks(self.layout, self.node)?;
+        let Some((storage, _)) = storage.filter(|(_, free)| *free >= SNAPSHOT_SPACE) else {
+            let why = format!("skipped: no storage for VM disks has {SNAPSHOT_SPACE} free");
             return Ok((StepResult::Warn, why));
-        }
+        };
         if let Err(why) = qmp::save_status(&self.layout.qmp_socket(vm)).await {
             return Ok((StepResult::Warn, format!("skipped: {why}")));
         }
         let guard = (!self.has_daemon).then(|| SaveGuard::start(self.layout, self.node, Some(vm)));
         let guard = guard.transpose().context("cannot watch the locks of VMs")?;
-        let taken = vms.snapshot(vm).await;
+        let taken = vms.snapshot(vm, &storage).await;
         if let Some(guard) = guard {
             guard.stop().await;
         }

@@ -15,6 +15,7 @@ use super::guest;
 use vm_autoscale_cluster::{Mounted, mark_released};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{EXCLUDING_TAG, Finding, Mib, NodeName, Subject, VmId};
+use vm_autoscale_pve::failover::enforced_vmids;
 use vm_autoscale_pve::virtio_mem::{Device, USUAL_ADDRESS_BITS};
 use vm_autoscale_pve::{CommandLimits, Members, VmConfig, VmList, command, error, pmxcfs};
 
@@ -34,7 +35,7 @@ const OPTIONS: [(&str, &str); 8] = [
     ("vga", "none"),
 ];
 /// The other keys in the file of a test VM: those with computed values, and those that Proxmox VE adds.
-const OTHER_KEYS: &str = "args kvm memory boot lock meta smbios1 vmgenid [PENDING] \
+const OTHER_KEYS: &str = "args kvm memory boot lock meta smbios1 vmgenid vmstatestorage [PENDING] \
     parent snapstate snaptime vmstate runningcpu runningmachine running-nets-host-mtu";
 /// The name of the test's own snapshot. `qm destroy` removes its volume (QemuServer.pm: destroy_vm).
 const SNAPSHOT: &str = "self-test";
@@ -72,6 +73,16 @@ impl Origin {
     }
 }
 
+/// The VMIDs for a test VM: [`VMIDS`], or as many at the end of the range that the datacenter enforces.
+fn vmids(layout: &Layout) -> Result<RangeInclusive<u32>> {
+    let at_end = |all: RangeInclusive<u32>| {
+        all.end()
+            .saturating_sub(VMIDS.end() - VMIDS.start())
+            .max(*all.start())..=*all.end()
+    };
+    Ok(enforced_vmids(layout)?.map_or(VMIDS, at_end))
+}
+
 fn proof(vm: VmId) -> String {
     format!(" vm_autoscale_self_test={vm} ")
 }
@@ -82,9 +93,10 @@ fn lock_path(layout: &Layout) -> PathBuf {
 
 /// The guests of `node` with this `origin`.
 fn find(layout: &Layout, node: &NodeName, origin: Origin) -> Result<Vec<VmId>> {
+    let vmids = vmids(layout)?;
     let mut found = Vec::new();
     for (vm, guest) in VmList::read(layout)?.vms() {
-        let is_candidate = guest.node == *node && VMIDS.contains(&vm.get());
+        let is_candidate = guest.node == *node && vmids.contains(&vm.get());
         if is_candidate && Origin::read(layout, node, vm)? == Some(origin) {
             found.push(vm);
         }
@@ -149,9 +161,10 @@ impl<'a> TestVms<'a> {
     pub(super) fn free_vmid(&self) -> Result<VmId> {
         let (guests, members) = (VmList::read(self.layout)?, Members::read(self.layout)?);
         let position = members.nodes.keys().position(|node| node == self.node);
-        let numbers = VMIDS.rev().skip(10 * position.unwrap_or(0));
+        let vmids = vmids(self.layout)?;
+        let numbers = vmids.clone().rev().skip(10 * position.unwrap_or(0));
         let free = numbers.flat_map(VmId::try_from).find(|vm| !guests.has(*vm));
-        free.with_context(|| format!("no VMID from {} to {} is free", VMIDS.start(), VMIDS.end()))
+        free.with_context(|| format!("no VMID from {} to {} is free", vmids.start(), vmids.end()))
     }
 
     fn initramfs(&self) -> PathBuf {
@@ -214,8 +227,9 @@ impl<'a> TestVms<'a> {
         Ok(unmark()?)
     }
 
-    /// Takes a snapshot with RAM.
-    pub(super) async fn snapshot(&self, vm: VmId) -> Result<()> {
+    /// Takes a snapshot with RAM to `storage`.
+    pub(super) async fn snapshot(&self, vm: VmId, storage: &str) -> Result<()> {
+        self.qm("set", vm, &[("vmstatestorage", storage)]).await?;
         let words = [SNAPSHOT, "--vmstate=1"].map(str::to_owned);
         self.run("snapshot", vm, &words).await
     }

@@ -19,7 +19,7 @@ use vm_autoscale_model::{
     Actor, ConfiguredOptions, GuestKind, Mib, OutcomeCause, ReleaseWarning, VmId,
 };
 use vm_autoscale_pve::guest_agent::{GuestAgents, Plugged};
-use vm_autoscale_pve::{VmConfig, pmxcfs};
+use vm_autoscale_pve::{VmConfig, pmxcfs, qmp};
 
 /// The time limit for reading settings back.
 const SETTLE: Duration = Duration::from_secs(5);
@@ -251,6 +251,27 @@ impl Executor {
             let pending = Vec::from_iter(pending.cloned());
             if pending.is_empty() || Instant::now() >= deadline {
                 return Ok(pending);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits until virtio-mem has no growth left in `vm`, or the guest has stopped giving it up.
+    pub(super) async fn await_unplug(&self, vm: VmId) {
+        let socket = self.layout.qmp_socket(vm);
+        let mut least = Mib(u64::MAX);
+        let mut moved = Instant::now();
+        while moved.elapsed() < SETTLE {
+            let answers = qmp::query_guest_memory(&socket).await.ok();
+            let plugged = answers
+                .and_then(|it| it.memory.ok())
+                .map_or(Mib::ZERO, |it| it.growth());
+            if plugged == Mib::ZERO {
+                return;
+            }
+            if plugged < least {
+                least = plugged;
+                moved = Instant::now();
             }
             sleep(POLL_INTERVAL).await;
         }

@@ -3,7 +3,8 @@
 //! The [volume](StateVolume) for the state is too small for a grown VM, and after one overflow QEMU refuses every snapshot until it is
 //! restarted. The task of Proxmox VE allocates the volume, releases the VM's lock file, and sends three commands to the monitor before it
 //! starts the save (Helpers.pm: set_migration_caps). The guard sees the release, and gets into the monitor's queue before it even reads the
-//! configuration. While the task waits behind it, it enlarges the volume. It then follows the save, and cancels it before it can overflow.
+//! configuration. While the task waits behind it, it enlarges the volume. It also has QEMU throttle a busy guest sooner. It then follows
+//! the save, and cancels it before it can overflow.
 //!
 //! This repairs an effect of our own device. So it serves every VM that has one, also an unmanaged one, and also during a pause. It
 //! takes no part in the ticks, which are far too slow for it.
@@ -21,7 +22,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
 use vm_autoscale_model::{Mib, NodeName, VmId};
-use vm_autoscale_pve::qmp::{self, HeldMonitor, Place, PlugLimit, SaveStatus};
+use vm_autoscale_pve::qmp::{self, HeldMonitor, Place, PlugLimit, SaveStatus, Throttle};
 use vm_autoscale_pve::state_volume::{EnlargeError, SaveKind, Space, StateVolume};
 use vm_autoscale_pve::{LockWatch, VmConfig, pmxcfs};
 
@@ -65,6 +66,11 @@ impl SaveGuard {
         });
         let task = tokio::spawn(dispatch(locks, missed, Arc::clone(&node)));
         Ok(Self { task, node })
+    }
+
+    /// Whether the guard still sees the lock files.
+    pub fn is_running(&self) -> bool {
+        !self.task.is_finished()
     }
 
     /// Ends the guard, after the saves for which it holds a monitor are safe.
@@ -123,6 +129,8 @@ struct VmGuard {
     limit: Option<(PlugLimit, Instant)>,
     /// The most that this save may write, while it is followed.
     most_written: Option<Mib>,
+    /// Whether QEMU has our throttle for this save.
+    is_throttled: bool,
     /// The last attempt to enlarge a volume, which can outlast its save.
     enlarging: Option<JoinHandle<Result<(), EnlargeError>>>,
 }
@@ -136,6 +144,7 @@ impl VmGuard {
             save: None,
             limit: None,
             most_written: None,
+            is_throttled: false,
             enlarging: None,
         }
     }
@@ -234,6 +243,12 @@ impl VmGuard {
             };
             self.report(&volume, verdict);
         } else if let Some(StateVolume { kind, .. }) = ended {
+            if std::mem::take(&mut self.is_throttled)
+                && let Ok(mut monitor) = HeldMonitor::open(&socket, place.take()).await
+                && let Err(why) = monitor.set_throttle(Throttle::Usual).await
+            {
+                tracing::debug!("VM {vm} keeps the throttle of its {kind}: {why}");
+            }
             drop(place);
             if qmp::save_status(&socket).await == Ok(SaveStatus::Failed) {
                 tracing::warn!(
@@ -255,7 +270,7 @@ impl VmGuard {
             return Ok(Verdict::Untouched);
         };
         self.limit = Some((limit, Instant::now() + LIMITED_AT_MOST));
-        if growth == Mib::ZERO {
+        if growth <= StateVolume::HOLDS_GROWTH {
             return Ok(Verdict::Untouched);
         }
         match monitor.save_status().await? {
@@ -264,6 +279,8 @@ impl VmGuard {
                 match self.enlarge(volume, size, deadline).await {
                     Ok(()) => {
                         self.most_written = Some(live);
+                        // Without the throttle, the save is only more likely to be cancelled.
+                        self.is_throttled = monitor.set_throttle(Throttle::AtOnce).await.is_ok();
                         Ok(Verdict::Enlarged(size))
                     }
                     Err(why) => monitor.refuse_save().await.map(|()| Verdict::Refused(why)),

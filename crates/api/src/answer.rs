@@ -145,6 +145,9 @@ pub struct Waiting {
     /// The MiB that the node lacks, if a release waits for memory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lacks: Option<Mib>,
+    /// The MiB above its configured size that the guest still uses, if a release waits for them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub growth: Option<Mib>,
 }
 
 /// The stable name of a kind of problem, with its HTTP status.

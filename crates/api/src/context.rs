@@ -189,6 +189,7 @@ impl ServerContext {
                 ),
                 next_try: None,
                 lacks: None,
+                growth: None,
             })),
         }
     }

@@ -1,12 +1,19 @@
 //! Removes what a caller may not see from the state and from events. The permission to see a node does not include its
 //! guests.
 
+use std::sync::Arc;
+
 use vm_autoscale_model::{Boundary, Command, Event, EventKind, Problem, Subject, Viewer};
 use vm_autoscale_record::State;
 
 /// Removes the guests that `viewer` may not see from the state, and hides the texts that can name them.
 pub(crate) fn restrict_state(state: &mut State, viewer: &Viewer) {
     state.vms.retain(|vm| viewer.sees_guest(vm.vmid));
+    for vm in &mut state.vms {
+        for range in Arc::make_mut(&mut vm.ranges) {
+            range.name_only(vm.vmid, |other| viewer.sees_guest(other));
+        }
+    }
     state
         .releases
         .retain(|release| viewer.sees_guest(release.vmid));
@@ -90,7 +97,11 @@ pub(crate) fn restrict_event(event: &mut Event, viewer: &Viewer) -> bool {
 /// The subject of the text of a problem of the node.
 fn subject_of(problem: &Problem) -> Subject {
     match problem {
-        Problem::Quorum | Problem::History | Problem::PveApi | Problem::Pause => Subject::Node,
+        Problem::Quorum
+        | Problem::History
+        | Problem::PveApi
+        | Problem::Pause
+        | Problem::SaveGuard => Subject::Node,
         _ => Subject::Unknown,
     }
 }

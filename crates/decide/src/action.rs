@@ -108,6 +108,9 @@ pub(crate) fn remember(grant: &Grant, learned: &mut Learned, now: Moment) {
     if grant.waits_for_memory() {
         state.waited = Some(now);
     }
+    if grant.runs_out_within_size() {
+        state.waited_within_size = Some(now);
+    }
     let is_cut = grows && grant.refused.is_some();
     if is_cut || matches!(grant.reason, Reason::HostFull { .. }) {
         state.refused = Some(now);
@@ -162,6 +165,8 @@ impl Report {
             recommended,
             reason,
             misses_own_size: allowed.misses_own_size,
+            is_starved: need.as_ref().is_some_and(|need| need.is_starved),
+            has_inferred_kill: need.as_ref().is_some_and(|need| need.has_inferred_kill),
             leaves_vcpus_offline: allowed.vcpus.are_left_offline,
             keeps_vcpus: allowed.vcpus.are_kept,
             small_cache,

@@ -1,8 +1,10 @@
 //! Turns a snapshot into a plan: runs [the five stages](crate) for each guest and resource.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use vm_autoscale_model::{Mib, Moment, Plan, Reason, Resource, Settings, Snapshot};
+use vm_autoscale_model::{
+    FileUpdate, Mib, Moment, Plan, Reason, Resource, Settings, Snapshot, VmId,
+};
 
 use crate::action::{self, Report};
 use crate::guest::learn::hold_methods_moved_by_hand;
@@ -10,7 +12,7 @@ use crate::learned::Learned;
 use crate::node::full_node::{full_node, memory_capacity};
 use crate::node::gaps::gaps;
 use crate::node::grant::{self, Grant};
-use crate::node::growth::short_ranges;
+use crate::node::growth::counts_on;
 use crate::node::live_sizes::{live_guests, live_sizes, watched};
 use crate::node::memory::NodeMemory;
 use crate::node::safeguards::safeguards;
@@ -46,12 +48,18 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
     let gaps = gaps(&of_memory, memory.as_mut().ok(), snapshot);
     let known = memory.as_ref().ok();
     let capacity = known.map(|memory| memory_capacity(&of_memory, memory, snapshot));
-    let short_ranges = known.map_or_else(BTreeMap::new, |memory| {
-        short_ranges(&of_memory, memory, snapshot)
-    });
+    let counts_on = known
+        .map(|memory| counts_on(&of_memory, memory, snapshot, &settings.host))
+        .unwrap_or_default();
     let full = known.and_then(|memory| full_node(&of_memory, memory, snapshot, &settings.host));
 
-    vcpus_for_memory::apply(&mut of_cpu, &of_memory, &short_ranges, snapshot, learned);
+    vcpus_for_memory::apply(
+        &mut of_cpu,
+        &of_memory,
+        &counts_on.managed,
+        snapshot,
+        learned,
+    );
     cpu_capacity::apply(&mut of_cpu, snapshot, &settings.host);
     for grant in &mut of_cpu {
         grant.test_before_unplugging();
@@ -72,9 +80,9 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
     let guests = live_guests(&grants, snapshot, gates::oldest_reading(settings), now);
     let live = live_sizes(&guests, learned, now);
     let watched = watched(&guests);
-    let safeguards = safeguards(&grants, &guests, &live, known, learned, now);
+    let safeguards = safeguards(&grants, &guests, &live, known, snapshot, learned, now);
     let is_running_out = known.is_some_and(|memory| memory.pressure().is_running_out);
-    let upkeep = upkeep(
+    let mut upkeep = upkeep(
         &grants,
         &guests,
         &changes,
@@ -83,6 +91,12 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
         learned,
         now,
     );
+    if snapshot.cluster.pause.is_some() {
+        let restore = |vm: &VmId| (*vm, FileUpdate::RestoreBalloon);
+        upkeep
+            .file_updates
+            .extend(safeguards.needs_auto_ballooning.iter().map(restore));
+    }
     let report = Report::new(grants);
     Plan {
         at: now,
@@ -97,7 +111,7 @@ pub fn plan(snapshot: &Snapshot, learned: &mut Learned, settings: &Settings, now
         by_hand,
         memory_committed: known.map_or(Mib::ZERO, |memory| memory.untouched.to_mib()),
         capacity,
-        account: memory.and_then(|memory| memory.into_account(short_ranges)),
+        account: memory.and_then(|memory| memory.into_account(counts_on)),
         full,
         questions: report.questions,
         verdicts: report.verdicts,

@@ -22,6 +22,8 @@ pub(crate) struct Tuning {
     /// A guest rises if its need has grown by [`Self::small_step`] within this time, and for as long afterwards. That bridges the
     /// pauses of a program that takes its memory in steps.
     pub(crate) rise_lasts: Duration,
+    /// A VM with a range keeps the memory for this much of its rise, also while another guest needs it.
+    pub(crate) rise_keeps: Duration,
     /// An unused lead goes back when the guest has not asked for it for this long. A policy would keep it for hours.
     pub(crate) lead_unused_after: Duration,
     /// If the guest asks for it again within this time, it keeps the lead for as long after each rise. A job that recurs then causes no
@@ -134,6 +136,8 @@ pub(crate) struct Tuning {
     /// The part of the buffer that may be missing without a change, and below which the buffer counts as gone. The node's usage always
     /// moves a little.
     pub(crate) slack: Factor,
+    /// The part of the buffer that growth leaves free if no VM can give more. The rest saves a job, which matters more.
+    pub(crate) buffer_beside_growth: Factor,
     /// The configured sizes of the VMs plus their growth may be this multiple of the node's memory for them. The agent takes that much
     /// back in time on the days of docs/dev/measurements.md.
     pub(crate) most_with_growth: Factor,
@@ -194,6 +198,7 @@ pub(crate) const TUNING: Tuning = Tuning {
     fastest_rise: Speed(1024.0),
     small_step: Mib(100),
     rise_lasts: Duration::from_secs(6),
+    rise_keeps: Duration::from_secs(30),
     lead_unused_after: Duration::from_mins(2),
     lead_recurs_within: Duration::from_mins(15),
     growth_unused: Duration::from_secs(10),
@@ -243,6 +248,7 @@ pub(crate) const TUNING: Tuning = Tuning {
     buffer: Factor(0.04),
     buffer_range: (Mib(256), Mib::gib(16)),
     slack: Factor(0.25),
+    buffer_beside_growth: Factor(0.25),
     most_with_growth: Factor(1.2),
     clearly_available: Factor(0.2),
     usage_goes_on: Factor(3.0),

@@ -39,14 +39,24 @@ pub fn keeps_refilling(layout: &Layout) -> bool {
     refills(layout) && !MAX_PTES_NONE.is_untouched(layout)
 }
 
+/// Prepares [`stop_refills`], and changes nothing without it. It must precede the start of the VMs, because it only keeps new huge pages
+/// off the kernel's list of those to split (mm/huge_memory.c: deferred_split_folio).
+pub fn keep_huge_pages_whole(layout: &Layout) -> io::Result<()> {
+    if refills(layout)
+        && MAX_PTES_NONE.is_untouched(layout)
+        && SHRINK_UNDERUSED.is_untouched(layout)
+    {
+        SHRINK_UNDERUSED.set(layout)?;
+    }
+    Ok(())
+}
+
 /// Keeps khugepaged from refilling huge pages, unless the admin has set it. Returns whether it has changed the setting.
 pub fn stop_refills(layout: &Layout) -> io::Result<bool> {
     if !refills(layout) || !MAX_PTES_NONE.is_untouched(layout) {
         return Ok(false);
     }
-    if SHRINK_UNDERUSED.is_untouched(layout) {
-        SHRINK_UNDERUSED.set(layout)?;
-    }
+    keep_huge_pages_whole(layout)?;
     MAX_PTES_NONE.set(layout)?;
     Ok(true)
 }

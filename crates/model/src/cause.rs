@@ -51,6 +51,8 @@ pub enum ReclaimCause {
     Arc,
     /// pvestatd would shrink a VM that did not opt in.
     AutoBallooning,
+    /// The node would use more than the `host.max_memory` that the admin has written.
+    MaxMemory,
     /// `host.cpu_overcommit` has refused vCPUs to another VM.
     CpuOvercommit,
     /// The agent is paused, and the node needs memory that a guest has above its configured size.

@@ -87,8 +87,11 @@ pub enum EventKind {
     ProgramKilled {
         /// The memory.
         resource: Resource,
-        /// The number of programs since the last reading.
+        /// The number of programs since the last reading; 1 for a kill that the agent concludes from the usage.
         count: u64,
+        /// What the guest needed and had, what refused it, and the step that prevents a repeat. Events before 0.9.0 lack it.
+        #[serde(default)]
+        why: String,
     },
     /// A method failed several times, so the agent does not use it for a while.
     BreakerOpened {

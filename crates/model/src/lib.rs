@@ -110,7 +110,7 @@ pub use ledger::{
 };
 pub use limits::Limits;
 pub use live_sizes::{FileUpdate, LiveSize, LiveSizes, MemoryTarget, Safeguards, SetBy, Upkeep};
-pub use memory_account::MemoryAccount;
+pub use memory_account::{CountsOn, MemoryAccount, NodeObstacle};
 pub use memory_demand::{
     AutoBallooned, LastBoot, MakeRoomRequest, MemoryDemand, NextStart, RunPhase,
 };

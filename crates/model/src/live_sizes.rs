@@ -36,6 +36,8 @@ pub struct Safeguards {
     pub killed_first: BTreeMap<VmId, bool>,
     /// The changes that take back unused growth, and return as much reclaimed memory as the node has, if the agent stops now.
     pub at_stop: Vec<Change>,
+    /// The VMs that get their `balloon` back at a stop or a pause, because their node depends on auto-ballooning without the agent.
+    pub needs_auto_ballooning: Vec<VmId>,
 }
 
 /// A size that the agent sets through QEMU's monitor or in a control group.

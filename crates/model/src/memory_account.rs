@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
 use crate::{FailedPlug, LastBoot, Mib, Size, VmId};
 
 /// The memory of a node as one decision has counted it. Commands check their sizes against it, and compute no figure of
@@ -27,14 +30,40 @@ pub struct MemoryAccount {
     pub peaks: BTreeMap<VmId, Mib>,
     /// The sizes of the other VMs of the node, which are all stopped.
     pub stopped: BTreeMap<VmId, Mib>,
-    /// The guests whose maximum the node cannot back, each with the memory that it could get above its configured size.
-    pub short_ranges: BTreeMap<VmId, Mib>,
-    /// Whether VMs run that give no memory for growth, because they are not managed or have no limit for their memory.
-    pub has_vms_without_range: bool,
+    /// The memory that guests can count on.
+    pub counts_on: CountsOn,
     /// The last boots of the VMs that have a ceiling, and of the others as far as they are known.
     pub boots: BTreeMap<VmId, LastBoot>,
     /// The running VMs that are not known to use the memory of their virtio-mem device.
     pub failed_plugs: BTreeMap<VmId, FailedPlug>,
+}
+
+/// The sizes that the node would grant if a guest asked for its maximum now.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct CountsOn {
+    /// For each running managed guest.
+    pub managed: BTreeMap<VmId, Mib>,
+    /// The memory that any other guest could get beyond what it occupies, if it were managed.
+    pub beyond_occupied: Size,
+    pub obstacle: NodeObstacle,
+}
+
+/// What keeps a node from granting more, apart from its size.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeObstacle {
+    /// Whether the node runs VMs that give no memory for growth, because they are not managed or have no limit for their memory.
+    pub has_vms_without_range: bool,
+    /// The VM without a range that Proxmox VE would shrink if the node were fuller.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub auto_ballooned: Option<VmId>,
+}
+
+impl CountsOn {
+    /// The figure for a guest that could have `size`. It moves in steps, because the node's usage always moves a little.
+    pub fn figure(size: Size) -> Mib {
+        const STEP: u64 = 512;
+        Mib(size.max(Size::ZERO).to_mib().0 / STEP * STEP)
+    }
 }
 
 impl MemoryAccount {

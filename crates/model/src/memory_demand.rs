@@ -13,6 +13,9 @@ pub struct MemoryDemand {
     /// The part of [`Unselected::untouched`](crate::Unselected::untouched) that belongs to VMs that have just started
     /// or are migrating in.
     pub starting: Mib,
+    /// The part of that memory which QEMU is pinning for a passed-through device, within seconds.
+    #[serde(skip)]
+    pub pinning: Mib,
     /// The guests that run or are migrating in, and are not among the managed guests of this node.
     pub running: BTreeSet<VmId>,
     /// Those of them that have migrated in or were resumed in the last minutes.
@@ -21,6 +24,9 @@ pub struct MemoryDemand {
     /// The memory with which each running VM of this node that is not managed is counted.
     #[serde(skip)]
     pub sizes: BTreeMap<VmId, Mib>,
+    /// The largest `memory` of a running container that is not managed.
+    #[serde(skip)]
+    pub largest_container: Mib,
     /// The VMs of this node, whether they run or not.
     #[serde(skip)]
     pub starts: BTreeMap<VmId, NextStart>,
@@ -34,6 +40,9 @@ pub struct MemoryDemand {
     /// Whether khugepaged takes back what balloons have freed.
     #[serde(skip)]
     pub refills_huge_pages: bool,
+    /// Whether the agent cannot protect the snapshot of a grown VM now.
+    #[serde(skip)]
+    pub are_saves_unguarded: bool,
     pub swapped: Mib,
     /// All swap space.
     pub swap: Mib,
@@ -63,6 +72,8 @@ pub struct NextStart {
     pub deflates: bool,
     /// Whether it starts with the node, or has a ceiling above its size.
     pub is_expected: bool,
+    /// Whether QEMU takes all of its memory from the node at once.
+    pub pins_memory: bool,
 }
 
 /// What the agent has seen of the last boot of a VM. It tells how much of a ceiling the VM takes without asking.
@@ -168,11 +179,22 @@ pub struct AutoBallooned {
     /// The part of their `memory` that they do not occupy.
     #[serde(skip)]
     pub below_size: Mib,
+    /// The one that occupies the most above its `balloon`, with that amount.
+    #[serde(skip)]
+    pub largest: Option<(Mib, VmId)>,
 }
 
 impl AutoBallooned {
     /// The target of a node whose configuration has none (pvestatd.pm: auto_balloning).
     pub const DEFAULT_TARGET: Percent = Percent::whole(80);
+
+    /// Adds a VM that occupies this much more than its `balloon`, and this much less than its `memory`.
+    pub fn add(&mut self, vm: VmId, above_minimum: Mib, below_size: Mib) {
+        self.vms += 1;
+        self.above_minimum = self.above_minimum + above_minimum;
+        self.below_size = self.below_size + below_size;
+        self.largest = self.largest.max(Some((above_minimum, vm)));
+    }
 }
 
 impl Default for AutoBallooned {
@@ -182,6 +204,7 @@ impl Default for AutoBallooned {
             vms: 0,
             above_minimum: Mib::ZERO,
             below_size: Mib::ZERO,
+            largest: None,
         }
     }
 }

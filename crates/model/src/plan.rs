@@ -212,6 +212,12 @@ pub struct Verdict {
     /// Whether the agent has made the guest smaller than its configured size, and the guest needs more or cannot be measured.
     #[serde(skip)]
     pub misses_own_size: bool,
+    /// Whether the guest uses all that it has, or is under pressure.
+    #[serde(skip)]
+    pub is_starved: bool,
+    /// Whether the usage of a guest that does not count its OOM kills has just dropped as it does after one.
+    #[serde(skip)]
+    pub has_inferred_kill: bool,
     /// Whether the guest has ignored the last vCPUs that the agent plugged.
     #[serde(skip)]
     pub leaves_vcpus_offline: bool,

@@ -48,6 +48,8 @@ pub enum Problem {
     History,
     /// Proxmox VE does not answer requests for the permissions of API users.
     PveApi,
+    /// The agent cannot protect the snapshots of grown VMs.
+    SaveGuard,
     /// The file of the pause is not readable, so the agent assumes a pause.
     Pause,
     /// The files that the agents share cannot be updated.
@@ -60,6 +62,8 @@ pub enum Problem {
     NextStart(VmId),
     /// The node's OOM killer has lately ended this VM, a process in this container, or a process of an unknown VM.
     Killed(Option<VmId>),
+    /// A managed guest has lacked memory or lost a program within the last day.
+    Shortage(VmId),
     /// A guest, managed or not, is starved within a month after `rightsize` has reduced it.
     Rightsized(VmId),
     /// A notification channel does not work.
@@ -123,6 +127,8 @@ impl fmt::Display for Problem {
             Self::NodeOffline(node) => write!(f, "offline-{node}"),
             Self::History => f.write_str("history"),
             Self::PveApi => f.write_str("pve-api"),
+            Self::SaveGuard => f.write_str("save-guard"),
+            Self::Shortage(vm) => write!(f, "vm-{vm}-shortage"),
             Self::Pause => f.write_str("pause"),
             Self::SharedFiles => f.write_str("shared-files"),
             Self::Facts(vm) => write!(f, "vm-{vm}-facts"),
@@ -157,6 +163,8 @@ impl Problem {
             | Self::NodeOffline(_)
             | Self::History
             | Self::PveApi
+            | Self::SaveGuard
+            | Self::Shortage(_)
             | Self::Pause
             | Self::SharedFiles
             | Self::Facts(_)
@@ -204,6 +212,8 @@ impl Problem {
             ["vm", id, "start"] => Some(Self::NextStart(vm(id)?)),
             ["vm", id, "rightsized"] => Some(Self::Rightsized(vm(id)?)),
             ["oom", "kill"] => Some(Self::Killed(None)),
+            ["save", "guard"] => Some(Self::SaveGuard),
+            ["vm", id, "shortage"] => Some(Self::Shortage(vm(id)?)),
             ["pause"] => Some(Self::Pause),
             ["shared", "files"] => Some(Self::SharedFiles),
             ["vm", id, "facts"] => Some(Self::Facts(vm(id)?)),
@@ -265,6 +275,8 @@ mod tests {
             ),
             (Problem::History, "history"),
             (Problem::PveApi, "pve-api"),
+            (Problem::SaveGuard, "save-guard"),
+            (Problem::Shortage(vm), "vm-101-shortage"),
             (Problem::Pause, "pause"),
             (Problem::SharedFiles, "shared-files"),
             (Problem::Facts(vm), "vm-101-facts"),

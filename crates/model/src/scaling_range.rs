@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{AmbiguousLimit, Resource, VmId};
+use crate::{AmbiguousLimit, Mib, NodeObstacle, Resource, VmId};
 
 /// The requested and the reachable range of one resource, in cores or MiB.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -72,8 +72,8 @@ pub enum Hindrance {
     NodeLacksMemory {
         /// The largest size that the node can back.
         most: f64,
-        /// Whether the node runs VMs that give no memory for growth, because they are not managed or have no limit for their memory.
-        has_vms_without_range: bool,
+        #[serde(flatten)]
+        obstacle: NodeObstacle,
     },
     NotAutomatic,
     MethodOff,
@@ -97,6 +97,43 @@ pub enum Hindrance {
 }
 
 impl ScalingRange {
+    /// The memory that the guest can count on, if only the node can keep it from its maximum.
+    pub fn counts_on(&self) -> Option<Mib> {
+        let most = match self.hindrance {
+            None => self.max,
+            Some(Hindrance::NodeLacksMemory { most, .. }) => most,
+            Some(_) => return None,
+        };
+        (self.resource == Resource::Memory && self.max > self.size).then(|| Mib::from_f64(most))
+    }
+
+    /// Adds that the node would grant the guest `vm` this `most` memory. Less than the maximum needs attention if the guest
+    /// `has_own_limits`, because a profile is meant for unlike guests.
+    pub fn note_node(&mut self, vm: VmId, most: Mib, obstacle: NodeObstacle, has_own_limits: bool) {
+        if self.counts_on().is_none() {
+            return;
+        }
+        let most = most.as_f64();
+        let hindrance = (most < self.max).then_some(Hindrance::NodeLacksMemory { most, obstacle });
+        if hindrance != self.hindrance {
+            self.needs_attention = hindrance.is_some() && has_own_limits;
+            self.hindrance = hindrance;
+            self.text = self.sentence(vm);
+        }
+    }
+
+    /// Removes the name of another guest from the range of `vm`, unless the reader `sees` that guest.
+    pub fn name_only(&mut self, vm: VmId, sees: impl Fn(VmId) -> bool) {
+        if let Some(Hindrance::NodeLacksMemory { obstacle, .. }) = &mut self.hindrance
+            && obstacle
+                .auto_ballooned
+                .take_if(|other| !sees(*other))
+                .is_some()
+        {
+            self.text = self.sentence(vm);
+        }
+    }
+
     /// Adds that the guest `vm` has ignored plugged vCPUs, which only the running agent knows. A pending power cycle can
     /// already be the remedy.
     pub fn note_offline_vcpus(&mut self, vm: VmId, is_windows: bool) {

@@ -27,8 +27,12 @@ pub(super) struct OtherReading {
     pub(super) runs: bool,
     /// The memory that a VM which runs, or may run, has according to its configuration.
     size: Option<Mib>,
+    /// The `memory` of a running container.
+    container_limit: Mib,
     /// Whether the guest is a VM that has just started or migrated in.
     pub(super) is_starting: bool,
+    /// Whether QEMU is pinning the untouched memory.
+    is_pinning: bool,
     /// Whether the guest ran before its QEMU process started.
     is_resumed: bool,
     /// The memory that a running auto-ballooned VM occupies above its `balloon`.
@@ -81,6 +85,9 @@ impl OtherGuest {
             ..OtherReading::default()
         };
         reading.size = configured_size(listed).filter(|_| reading.runs);
+        if reading.runs && listed.kind == GuestKind::Lxc {
+            reading.container_limit = configured_maximum(listed).untouched;
+        }
         if let (true, Some(group), Ok(config)) = (reading.runs, &self.group, &listed.config) {
             let find = || {
                 let process = QemuProcess::find(layout, vm).ok()??;
@@ -126,9 +133,11 @@ impl OtherReading {
         }
         let Ok(used) = group.memory() else { return };
         self.is_starting = may_start;
-        if config.is_windows() && uptime < MemoryDemand::BOOT {
+        if uptime < MemoryDemand::BOOT && (config.is_windows() || config.pins_for_device()) {
+            self.is_pinning = config.pins_for_device();
+            let has_all = config.is_pinned() && !self.is_pinning;
             self.resources.untouched =
-                unoccupied_memory(Some(used), config, config.is_pinned(), config.memory);
+                unoccupied_memory(Some(used), config, has_all, config.memory);
         }
         let above_minimum = used.occupied(config).saturating_sub(config.memory_given());
         self.below_size = config.memory.saturating_sub(used.occupied(config));
@@ -151,6 +160,7 @@ pub(super) fn sum(
         all.cores = all.cores + guest.resources.cores;
         all.untouched = all.untouched + guest.resources.untouched;
         demand.running.extend(guest.runs.then_some(*vm));
+        demand.largest_container = demand.largest_container.max(guest.container_limit);
         if let Some(size) = guest.size {
             let above_minimum = guest.above_minimum.unwrap_or_default();
             demand.sizes.insert(*vm, size + above_minimum);
@@ -160,8 +170,10 @@ pub(super) fn sum(
             demand.arrived.extend(guest.is_resumed.then_some(*vm));
         }
         if let Some(above_minimum) = guest.above_minimum {
-            (sum.vms, sum.above_minimum) = (sum.vms + 1, sum.above_minimum + above_minimum);
-            sum.below_size = sum.below_size + guest.below_size;
+            sum.add(*vm, above_minimum, guest.below_size);
+        }
+        if guest.is_pinning {
+            demand.pinning = demand.pinning + guest.resources.untouched;
         }
     }
     for (vm, untouched) in arrivals {

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use vm_autoscale_cluster::{SharedFiles, virtio_mem_support};
 use vm_autoscale_model::{
-    Actor, AdminLimits, Bound, ConfiguredOptions, CpuMethod, DimmsUndone, FailedPlug, GrowthRange,
-    GuestKind, GuestReach, Hindrance, Limits, MemoryMethod, Method, Mib, Mode, Moment, PlugFault,
-    RequestedLimits, Resource, Selection, UserLimits, VmSettings,
+    Actor, AdminLimits, Bound, ConfiguredOptions, CountsOn, CpuMethod, DimmsUndone, FailedPlug,
+    GrowthRange, GuestKind, GuestReach, Hindrance, Limits, MemoryAccount, MemoryMethod, Method,
+    Mib, Mode, Moment, NodeObstacle, PlugFault, RequestedLimits, Resource, Selection, UserLimits,
+    VmSettings,
 };
 use vm_autoscale_observe::Inspection;
 use vm_autoscale_preparation::{Change, ForClones, Preparation, Ranges};
@@ -53,6 +54,8 @@ pub enum Due {
 pub struct Assessment {
     /// The requested and the reachable sizes.
     pub reach: GuestReach,
+    /// Whether the guest has a section in the configuration, or limits of its own.
+    pub has_own_limits: bool,
     pub(super) growth: GrowthRange,
     /// The advice for all limits of the guest.
     pub(super) advised: Advised,
@@ -159,11 +162,12 @@ impl Assessment {
             shrinks_always: Resource::ALL.into_iter().filter(shrinks_always).collect(),
             automatic: hindrances,
             has_failed_plug: failed_plug.is_some_and(|it| it.fault != PlugFault::Untested),
-            short_range: short_range(inputs, own, &adviser.next)?,
+            counts_on: counts_on(inputs, own, &adviser.next)?,
             is_ceiling_too_high: ceiling::is_too_high(inputs, &adviser.next)?,
         };
         Ok(Self {
             reach: facts.reach(),
+            has_own_limits,
             growth: facts.growth(),
             advised,
             automatic,
@@ -180,24 +184,25 @@ impl Assessment {
     }
 }
 
-/// The hindrance of a guest with the settings `own` and the options `next`, if the node cannot back its maximum.
-fn short_range<F>(
+/// The memory that the node would grant to a running guest with the settings `own` and the options `next`, if it may grow.
+fn counts_on<F>(
     inputs: &Inputs<'_, F>,
     own: &VmSettings,
     next: &ConfiguredOptions,
-) -> Result<Option<Hindrance>, Refusal> {
-    let max = Limits::widest(own, next).memory_max;
-    if max <= next.most_memory() {
+) -> Result<Option<(Mib, NodeObstacle)>, Refusal> {
+    if Limits::widest(own, next).memory_max <= next.most_memory() {
         return Ok(None);
     }
-    let account = inputs.memory()?.as_ref().ok();
-    Ok(account.and_then(|account| {
-        let most = next.unprepared().most_memory() + *account.short_ranges.get(&inputs.guest.vm)?;
-        (most < max).then_some(Hindrance::NodeLacksMemory {
-            most: most.as_f64(),
-            has_vms_without_range: account.has_vms_without_range,
-        })
-    }))
+    let Ok(MemoryAccount { counts_on, .. }) = inputs.memory()? else {
+        return Ok(None);
+    };
+    let mut most = counts_on.managed.get(&inputs.guest.vm).copied();
+    if most.is_none()
+        && let Some(need) = inputs.need_of_container()?
+    {
+        most = Some(CountsOn::figure(counts_on.beyond_occupied + need.into()).max(need));
+    }
+    Ok(most.map(|most| (most, counts_on.obstacle)))
 }
 
 /// The reason why the running guest does not use its virtio-mem device, as far as the agent has seen.

@@ -1,7 +1,7 @@
 //! All that a plan can depend on.
 
 use vm_autoscale_cluster::{OwnedConfig, SharedFiles};
-use vm_autoscale_model::{Candidate, MemoryAccount, Resource, Selection, Settings};
+use vm_autoscale_model::{Candidate, GuestKind, MemoryAccount, Mib, Resource, Selection, Settings};
 use vm_autoscale_observe::{ContainerReadings, VmReadings};
 use vm_autoscale_preparation::{Circumstances, OldCores};
 use vm_autoscale_pve::start_rules::ANY_NODE;
@@ -56,6 +56,19 @@ impl<F> Inputs<'_, F> {
     pub(crate) fn container(&self) -> Result<&ContainerReadings, Refusal> {
         let readings = self.readings.container.as_ref();
         known(readings.ok_or(Refusal::Needs(Needed::Container))?)
+    }
+
+    /// The need of a running container, as far as it is known.
+    pub(crate) fn need_of_container(&self) -> Result<Option<Mib>, Refusal> {
+        if self.guest.config.kind() != GuestKind::Lxc {
+            return Ok(None);
+        }
+        let readings = self
+            .readings
+            .container
+            .as_ref()
+            .ok_or(Refusal::Needs(Needed::Container))?;
+        Ok(readings.as_ref().ok().and_then(|it| it.need.clone().ok()?))
     }
 
     /// The account of the node's memory, or the reason why it is unknown.

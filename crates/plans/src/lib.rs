@@ -84,8 +84,8 @@ impl Plan {
 pub enum Refusal {
     /// The caller must add this reading and ask again.
     Needs(Needed),
-    /// The node lacks this much memory. The guest is unchanged.
-    LacksMemory(Mib),
+    /// A release must wait, and the agent scales its guest meanwhile.
+    Waits(MemoryWait),
     /// The guest is on another node, or cannot be changed now.
     Conflict(String),
     /// /etc/pve does not answer.
@@ -94,6 +94,43 @@ pub enum Refusal {
     OnlyRoot,
     /// Any other reason, as a sentence.
     Failed(String),
+}
+
+/// The memory for which a release waits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MemoryWait {
+    /// The node lacks this much for the configured size.
+    NodeLacks(Mib),
+    /// The guest cannot give up this much above its configured size yet. Only the agent keeps such a guest from harming its neighbours.
+    Grown(Mib),
+}
+
+impl MemoryWait {
+    /// The memory that the node lacks.
+    pub fn lacks(self) -> Option<Mib> {
+        match self {
+            Self::NodeLacks(lacks) => Some(lacks),
+            Self::Grown(_) => None,
+        }
+    }
+
+    /// The growth that the guest keeps.
+    pub fn growth(self) -> Option<Mib> {
+        match self {
+            Self::NodeLacks(_) => None,
+            Self::Grown(growth) => Some(growth),
+        }
+    }
+
+    /// The state of the release. Users of the guest read it, so it names no other guest.
+    pub fn sentence(self) -> String {
+        match self {
+            Self::NodeLacks(lacks) => {
+                format!("the node lacks {lacks} of memory for the configured size")
+            }
+            Self::Grown(growth) => format!("the guest still uses its growth of {growth}"),
+        }
+    }
 }
 
 impl From<String> for Refusal {

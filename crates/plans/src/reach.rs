@@ -3,8 +3,8 @@
 
 use vm_autoscale_model::{
     Amount, Capability, CapabilityCause, ConfiguredOptions, Cores, CpuMethod, GrowthRange,
-    GuestKind, GuestReach, Hindrance, Limits, MemoryMethod, Method, Mib, Mode, Reach, Resource,
-    ScalingRange, Span, VmSettings,
+    GuestKind, GuestReach, Hindrance, Limits, MemoryMethod, Method, Mib, Mode, NodeObstacle, Reach,
+    Resource, ScalingRange, Span, VmSettings,
 };
 use vm_autoscale_observe::Inspection;
 use vm_autoscale_pve::Hotplug;
@@ -29,8 +29,8 @@ pub(super) struct Guest<'a> {
     pub(super) automatic: Vec<(Resource, Hindrance)>,
     /// See [`crate::ceiling::is_too_high`].
     pub(super) is_ceiling_too_high: bool,
-    /// The hindrance of a memory range that only the node cannot back.
-    pub(super) short_range: Option<Hindrance>,
+    /// The memory that the node would grant to the guest, and why not more.
+    pub(super) counts_on: Option<(Mib, NodeObstacle)>,
     /// Whether the running guest does not use the memory of its virtio-mem device.
     pub(super) has_failed_plug: bool,
 }
@@ -258,7 +258,6 @@ impl Guest<'_> {
                 | Hindrance::PreparationDue
                 | Hindrance::UnusedVirtioMem { .. },
             ) => lacks,
-            Some(Hindrance::NodeLacksMemory { .. }) => self.has_own_limits,
             Some(Hindrance::FixedCores) => lacks && self.has_own_limits,
             // A percentage in a profile asks only for what each guest can do.
             Some(Hindrance::Blocked { .. } | Hindrance::NeedsCpuLimit) => {
@@ -267,6 +266,9 @@ impl Guest<'_> {
             _ => false,
         };
         range.text = range.sentence(self.found.vmid);
+        if let Some((most, obstacle)) = self.counts_on {
+            range.note_node(self.found.vmid, most, obstacle, self.has_own_limits);
+        }
         range
     }
 
@@ -298,13 +300,7 @@ impl Guest<'_> {
             if self.own.mode != Mode::Auto {
                 return Some(Hindrance::NotAutomatic);
             }
-            let of_node = self
-                .short_range
-                .clone()
-                .filter(|_| resource == Resource::Memory);
-            return (range.max < range.size)
-                .then_some(Hindrance::MaxBelowSize)
-                .or(of_node);
+            return (range.max < range.size).then_some(Hindrance::MaxBelowSize);
         }
 
         let next = top(advice.growth_at_next_start, resource)

@@ -16,8 +16,9 @@ use vm_autoscale_model::{
 };
 use vm_autoscale_observe::VmReadings;
 use vm_autoscale_pve::VmConfig;
+use vm_autoscale_pve::state_volume::StateVolume;
 
-use crate::{FileEdit, GuestCommand, Inputs, Plan, Refusal, Step, StepResult, writing};
+use crate::{FileEdit, GuestCommand, Inputs, MemoryWait, Plan, Refusal, Step, StepResult, writing};
 
 /// The plans of a release, in their order.
 #[derive(Debug, Clone, Copy)]
@@ -32,7 +33,7 @@ enum Phase {
 #[derive(Debug, Clone)]
 pub struct Release {
     by: Actor,
-    /// Whether the VM also gets memory that the node does not have.
+    /// Whether the VM also gets memory that the node does not have, and keeps growth that it uses.
     force: bool,
     /// Whether the node has lacked the memory at an earlier attempt. The VM can have got it since from the idle memory of
     /// released neighbours, which only the agent can take back.
@@ -57,7 +58,7 @@ impl GuestCommand for Release {
             (Phase::Dimms, _) => (self.dimms(inputs)?, Phase::Sizes),
             (Phase::Sizes, GuestKind::Qemu) => (self.sizes_of_vm(inputs)?, Phase::OptOut),
             (Phase::Sizes, GuestKind::Lxc) => (self.sizes_of_container(inputs)?, Phase::OptOut),
-            (Phase::OptOut, _) => (self.opt_out(inputs), Phase::CleanUp),
+            (Phase::OptOut, _) => (self.opt_out(inputs)?, Phase::CleanUp),
             (Phase::CleanUp, _) => (self.clean_up(inputs)?, Phase::CleanUp),
         };
         (self.phase, self.released.kind) = (next, kind);
@@ -108,8 +109,13 @@ impl Release {
                 account.without_restarts().lacks_for(vm, size)
             };
             if let Some(lacks) = lacks {
-                return Err(Refusal::LacksMemory(lacks));
+                return Err(Refusal::Waits(MemoryWait::NodeLacks(lacks)));
             }
+        }
+        if !self.force
+            && let Some(growth) = growth_in_use(inputs)?
+        {
+            return Err(Refusal::Waits(MemoryWait::Grown(growth)));
         }
         if let Some(lock) = &config.lock {
             return Err(OutcomeCause::Locked(lock.clone()).to_string().into());
@@ -292,8 +298,14 @@ impl Release {
     }
 
     /// This is a plan of its own, because an admin can edit the tags while the sizes are restored.
-    fn opt_out(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Plan {
+    fn opt_out(&mut self, inputs: &Inputs<'_, impl SharedFiles>) -> Result<Plan, Refusal> {
         let (guest, config) = (inputs.guest, &inputs.guest.config);
+        if !self.force && config.virtio_mem.is_some() {
+            let plugged = inputs.vm()?.plugged_growth();
+            if plugged > StateVolume::HOLDS_GROWTH {
+                return Err(Refusal::Waits(MemoryWait::Grown(plugged)));
+            }
+        }
         let kept = without_opt_in(config, inputs.settings);
         let tags = config.tags_as_written.iter();
         let removed = tags.filter(|tag| !kept.contains(&tag.as_str()));
@@ -305,7 +317,7 @@ impl Release {
             SetCommand::Set(vec![("tags".to_owned(), kept.join(";"))])
         };
         let has_opt_in = !self.released.removed_tags.is_empty();
-        Plan::of(has_opt_in.then_some(Step::RemoveTags(command)))
+        Ok(Plan::of(has_opt_in.then_some(Step::RemoveTags(command))))
     }
 
     /// A record of `prepare` that cannot be used must not stop a release. `prepare --undo` reports it.
@@ -363,6 +375,42 @@ pub fn released_size(guest: &OwnedConfig) -> Option<Mib> {
     let balloon = guest.configured.balloon.filter(|size| *size > Mib::ZERO);
     let size = balloon.map_or(memory, |size| size.min(memory));
     (guest.config.kind() == GuestKind::Qemu).then_some(size)
+}
+
+/// The memory above its configured size that a running guest has and needs. DIMMs never go back, so they do not count.
+fn growth_in_use<F>(inputs: &Inputs<'_, F>) -> Result<Option<Mib>, Refusal> {
+    let OwnedConfig {
+        config,
+        configured,
+        baseline,
+        ..
+    } = inputs.guest;
+    let (size, has, least) = match config.kind() {
+        GuestKind::Lxc if baseline.is_none() => return Ok(None),
+        GuestKind::Lxc => {
+            let readings = inputs.container()?;
+            (
+                configured.memory,
+                readings.limit.clone()?,
+                readings.need.clone()?.map(least_memory),
+            )
+        }
+        GuestKind::Qemu if config.virtio_mem.is_none() && configured.shares != Some(0) => {
+            return Ok(None);
+        }
+        GuestKind::Qemu => {
+            let readings = inputs.vm()?;
+            let size = configured.most_memory() + config.memory.saturating_sub(configured.memory);
+            let need = readings.need(config).ok();
+            (
+                size,
+                readings.allocated(),
+                need.map(|need| need + pressure_margin(need, configured.most_memory())),
+            )
+        }
+    };
+    let growth = has.unwrap_or_default().saturating_sub(size);
+    Ok((growth >= BALLOON_STEP && least > Some(size)).then_some(growth))
 }
 
 /// Whether a VM still has its released `size`, but the agent has given its balloon a lower target. That happens after a reboot

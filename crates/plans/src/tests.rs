@@ -215,7 +215,7 @@ fn a_release_gives_only_the_memory_that_the_account_has() {
     let needs_account = Err(Refusal::Needs(Needed::Memory));
     assert_eq!(reduced().release(false), needs_account);
     assert_eq!(reduced().free(6144.0).release(false), all);
-    let lacks = Err(Refusal::LacksMemory(Mib(2844)));
+    let lacks = Err(Refusal::Waits(MemoryWait::NodeLacks(Mib(2844))));
     assert_eq!(reduced().free(3300.0).release(false), lacks);
     assert_eq!(reduced().release(true), all);
 
@@ -234,7 +234,7 @@ fn only_an_admins_release_gets_the_memory_of_a_vm_that_has_just_stopped() {
     retry.is_retry = true;
     assert_eq!(
         node.plan(&mut retry).err(),
-        Some(Refusal::LacksMemory(Mib(4096)))
+        Some(Refusal::Waits(MemoryWait::NodeLacks(Mib(4096))))
     );
 }
 
@@ -259,7 +259,7 @@ fn a_release_counts_a_balloon_with_its_target_and_stops_it_at_the_configured_siz
     assert_eq!(targets(node(-100.0, 1536)), [Mib(1536)]);
     assert_eq!(
         node(-100.0, 1024).release(false),
-        Err(Refusal::LacksMemory(Mib(100)))
+        Err(Refusal::Waits(MemoryWait::NodeLacks(Mib(100))))
     );
 }
 

@@ -5,11 +5,13 @@ mod broadcasts;
 mod ha;
 mod resources;
 mod sections;
+mod test_vm;
 mod votes;
 
 pub use broadcasts::{Broadcasts, GuestStatus, NodeLoad};
 pub use ha::{HaSetup, counted_by_manager};
 pub use resources::{Resources, snippets};
+pub use test_vm::{enforced_vmids, storage_for_disks};
 pub use votes::Votes;
 
 use vm_autoscale_host::ReadError;

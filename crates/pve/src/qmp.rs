@@ -25,7 +25,7 @@ pub use answers::{
 };
 use connection::Connection;
 pub use plug_limit::PlugLimit;
-pub use save::{HeldMonitor, Place, SaveStatus};
+pub use save::{HeldMonitor, Place, SaveStatus, Throttle};
 pub use session::collect_late_answers;
 pub(crate) use single::{is_guest_agent_port_closed, writes_backup};
 pub use single::{

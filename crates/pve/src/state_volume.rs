@@ -68,6 +68,9 @@ pub enum EnlargeError {
 }
 
 impl StateVolume {
+    /// The growth of which the volume of Proxmox VE still holds two passes.
+    pub const HOLDS_GROWTH: Mib = Mib(DEVICES.0 / 2);
+
     /// The volume of the unfinished save in the configuration `text` of `vm` (AbstractConfig.pm: __snapshot_prepare; RunState.pm:
     /// vm_suspend).
     pub fn find(vm: VmId, text: &str) -> Option<Self> {

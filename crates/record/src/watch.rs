@@ -5,6 +5,7 @@ mod container_kills;
 mod earlier;
 mod host_kills;
 mod ordinary;
+mod shortages;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,8 +25,9 @@ use container_kills::{ContainerKills, Counters};
 use earlier::EarlierProblems;
 use host_kills::{HostKills, Kill};
 use ordinary::{is_ordinary, is_under_pressure};
+use shortages::{Shortages, Warned};
 
-/// The shortest time between two events about killed programs of a guest. The guest itself reports their number.
+/// The shortest time between two events about processes that the node has killed in a container.
 const KILLS_EVERY: Duration = Duration::from_secs(60);
 /// The time that a shortage must last before it is reported.
 const SUSTAINED: Duration = Duration::from_secs(60);
@@ -77,8 +79,7 @@ pub struct ProblemTracker {
     skipped: BTreeMap<(VmId, Resource), (String, Moment)>,
     /// The problems that other parts of the agent found, with the reason.
     noted: BTreeMap<Problem, String>,
-    /// The number of programs that the kernel of each guest had killed at its last event, and the time of that event.
-    killed: BTreeMap<VmId, (u64, Option<Moment>)>,
+    shortages: Shortages,
     logged: crate::HourlyWarnings,
     host_kills: HostKills,
     container_kills: ContainerKills,
@@ -95,6 +96,7 @@ impl ProblemTracker {
     pub fn resume(events: &[Event]) -> Self {
         Self {
             earlier: EarlierProblems::in_events(events),
+            shortages: Shortages::in_events(events),
             ..Self::default()
         }
     }
@@ -177,7 +179,7 @@ impl ProblemTracker {
         };
         let ended = self.ended(&found, snapshot, plan).into_iter();
         let earlier = self.earlier.ended(self.problems.keys(), snapshot, plan);
-        let ended = ended.chain(earlier).chain(self.kills(snapshot));
+        let ended = ended.chain(earlier).chain(self.shortages(snapshot, plan));
         let mut events: Vec<Event> = ended.map(|(vm, kind)| event(vm, kind)).collect();
 
         // Report each problem once, after it has lasted long enough.
@@ -223,6 +225,9 @@ impl ProblemTracker {
                 problem.reported = true;
                 match self.earlier.confirm(&what) {
                     Some(reported) => problem.since = problem.since.min(reported),
+                    None if !self
+                        .shortages
+                        .admits(problem.vm.as_ref(), &problem.kind, now) => {}
                     None => events.push(event(problem.vm.clone(), problem.kind.clone())),
                 }
             }
@@ -254,32 +259,29 @@ impl ProblemTracker {
             .chain(&mut self.earlier.started)
     }
 
-    /// The programs that the kernels of the guests have killed, in at most one event a minute for each guest.
-    fn kills(&mut self, snapshot: &Snapshot) -> Vec<(Option<VmRef>, EventKind)> {
-        let before = std::mem::take(&mut self.killed);
-        let mut events = Vec::new();
-        for vm in snapshot.vms.values().filter(|vm| vm.owner == snapshot.node) {
-            // While the guest does not answer, its last number stays valid.
-            let first = vm.memory.killed.map(|killed| (killed, None));
-            let Some((before, reported_at)) = before.get(&vm.id).copied().or(first) else {
-                continue;
-            };
-            let is_due =
-                reported_at.is_none_or(|at| !(at..at + KILLS_EVERY).contains(&snapshot.at));
-            let now = vm.memory.killed.filter(|_| is_due).unwrap_or(before);
-            // After a restart of the guest, its number is smaller.
-            let count = now.saturating_sub(before);
-            let reported_at = (count > 0).then_some(snapshot.at).or(reported_at);
-            self.killed.insert(vm.id, (now, reported_at));
-            if count > 0 {
-                let resource = Resource::Memory;
-                events.push((
-                    Some(vm_ref(vm)),
-                    EventKind::ProgramKilled { resource, count },
-                ));
-            }
-        }
-        events
+    /// The warnings about guests that have lacked memory or lost a program.
+    fn shortages(&mut self, snapshot: &Snapshot, plan: &Plan) -> Vec<(Option<VmRef>, EventKind)> {
+        self.shortages
+            .retain(snapshot.at, |vm| snapshot.vms.contains_key(&vm));
+        let obstacle = plan
+            .account
+            .as_ref()
+            .map(|it| it.counts_on.obstacle)
+            .unwrap_or_default();
+        let warning = |vm: &VmView| {
+            let verdict = plan.verdict(vm.id, Resource::Memory)?;
+            let assessed = self.report.as_ref().and_then(|report| report.guest(vm.id));
+            let event = self
+                .shortages
+                .follow(vm, verdict, obstacle, assessed, snapshot.at)?;
+            Some((Some(vm_ref(vm)), event))
+        };
+        snapshot
+            .vms
+            .values()
+            .filter(|vm| vm.owner == snapshot.node)
+            .filter_map(warning)
+            .collect()
     }
 
     /// Whether `problem` was reported and has not ended.
@@ -299,6 +301,27 @@ impl ProblemTracker {
             why: problem.sentence(),
         };
         let mut problems = Vec::from_iter(reported.map(lasting));
+        // A lasting problem already shows a shortage that has had no other warning.
+        let is_shown = |warned: &&Warned| {
+            !problems.iter().any(|it| {
+                it.vm == Some(warned.vm.id)
+                    && warned.is_only_limit
+                    && Problem::from(it.what.clone()).resource() == Some(Resource::Memory)
+            })
+        };
+        let shortages = self
+            .shortages
+            .shown()
+            .filter(is_shown)
+            .map(|warned| LastingProblem {
+                what: Problem::Shortage(warned.vm.id).to_string(),
+                vm: Some(warned.vm.id),
+                since: warned.at,
+                comes_and_goes: false,
+                why: warned.why.clone(),
+            });
+        let shortages: Vec<_> = shortages.collect();
+        problems.extend(shortages);
         // Up to 0.3.0, this name stood for every obstacle to a failover.
         let general = Problem::Failover(FailoverRisk::Memory);
         let is_failover =
@@ -512,6 +535,7 @@ fn report_delay(problem: &Problem) -> Duration {
     match problem {
         // The parts that report the last two problems have already waited.
         Problem::Quorum | Problem::Pause | Problem::History | Problem::PveApi => Duration::ZERO,
+        Problem::SaveGuard => Duration::ZERO,
         Problem::Killed(_) | Problem::Rightsized(_) | Problem::OfflineVcpus(_) => Duration::ZERO,
         Problem::Unmeasured(..) | Problem::Unreadable(_) | Problem::NotSelected(_) => UNMEASURED,
         Problem::KeptSmall(..) => KEPT_SMALL,

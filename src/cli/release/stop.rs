@@ -1,14 +1,12 @@
-//! The pause that ends all scaling at the beginning of `release --all`. It outlasts a command that is interrupted.
+//! The pause that ends all scaling at the beginning of `release --all`. The agent ends it if the command is interrupted.
 
 use hyper::Method;
 use serde_json::{Value, json};
 
 use crate::cli::{agent, print_stderr};
+use crate::commands::RELEASE_PAUSE;
 use vm_autoscale_cluster::pause::effective_for_node;
 use vm_autoscale_host::paths::Layout;
-
-const REASON: &str =
-    "`vm-autoscale release --all` has not ended; repeat it, or run `vm-autoscale resume`";
 
 /// Pauses the node, unless it is paused. After a failure, the releases end the scaling of each guest by themselves.
 pub(super) fn begin(layout: &Layout) {
@@ -17,14 +15,14 @@ pub(super) fn begin(layout: &Layout) {
             layout,
             Method::POST,
             "node/pause",
-            json!({ "reason": REASON }),
+            json!({ "reason": RELEASE_PAUSE }),
         );
     }
 }
 
 /// Ends the pause of [`begin`], and no other.
 pub(super) fn end(layout: &Layout) {
-    if effective_for_node(layout).is_some_and(|pause| pause.reason == REASON)
+    if effective_for_node(layout).is_some_and(|pause| pause.reason == RELEASE_PAUSE)
         && let Err(failure) =
             agent::send_command::<Value>(layout, Method::POST, "node/resume", json!({}))
     {

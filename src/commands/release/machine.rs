@@ -12,8 +12,8 @@
 //!
 //! A sender gets one answer, after the next attempt. The release then goes on without the sender.
 //!
-//! A release holds its guest, so that no tick changes it. One that waits for memory of the node does not: the VM is below
-//! its size, perhaps for days, and must be able to grow.
+//! A release holds its guest, so that no tick changes it. One that waits for memory does not: a VM below its size
+//! must be able to grow, perhaps for days, and a grown one must give its memory up when a neighbour needs it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,9 +29,10 @@ use vm_autoscale_api::{
 use vm_autoscale_cluster::ReleaseRequest;
 use vm_autoscale_model::present::detail;
 use vm_autoscale_model::{
-    Actor, Command, CommandOutcome, CommandRecord, Format, GuestKind, Mib, Moment, NodeName,
-    Stored, VmId, sanitize,
+    Actor, Command, CommandOutcome, CommandRecord, Format, GuestKind, Moment, NodeName, Stored,
+    VmId, sanitize,
 };
+use vm_autoscale_plans::MemoryWait;
 use vm_autoscale_record::without_numbers;
 
 /// The pause before the second attempt. It doubles with each attempt, up to [`LONGEST_PAUSE`].
@@ -116,8 +117,7 @@ pub(super) enum Obstacle {
 pub(super) enum AttemptEnd {
     Released(ReleaseResult),
     Failed(String),
-    /// The node lacks this much memory. The guest is unchanged.
-    NoCapacity(Mib),
+    Waits(MemoryWait),
     NotManaged(String),
     /// `manage` has opted the guest in since the request.
     Outdated,
@@ -180,8 +180,8 @@ struct Release<C> {
     is_new: bool,
     /// The reason why the last attempt failed.
     failure: Option<String>,
-    /// Whether the last attempt found too little memory on the node.
-    lacks_memory: bool,
+    /// The memory for which the last attempt has waited.
+    wait: Option<MemoryWait>,
     /// The reasons that were recorded within [`QUIET`].
     recorded: BTreeMap<String, Instant>,
     /// The pause after the next attempt that fails.
@@ -208,6 +208,13 @@ impl<C> Releases<C> {
 
     pub(crate) fn contains(&self, vm: VmId) -> bool {
         self.open.contains_key(&vm)
+    }
+
+    /// Whether the sender of any release still waits for its answer.
+    pub(crate) fn has_unanswered(&self) -> bool {
+        self.open
+            .values()
+            .any(|release| release.unanswered.is_some())
     }
 
     /// Whether a release keeps ticks and other commands from changing `vm`.
@@ -258,14 +265,14 @@ impl<C> Release<C> {
             is_new: sender.is_some(),
             unanswered: sender,
             failure: None,
-            lacks_memory: false,
+            wait: None,
             recorded: BTreeMap::new(),
             pause: FIRST_PAUSE,
         }
     }
 
     fn holds_guest(&self) -> bool {
-        !self.lacks_memory
+        self.wait.is_none()
             || self.unanswered.is_some()
             || matches!(self.phase, Phase::Running { .. })
     }
@@ -319,6 +326,7 @@ impl<C> Transition<'_, C> {
             why: detail::RELEASE_REPLACED.to_owned(),
             next_try: None,
             lacks: None,
+            growth: None,
         };
         self.answer_request(release.take_sender(), Ok(CommandResult::Waiting(replaced)));
         (release.request.id, release.request.by) = (id, by);
@@ -389,7 +397,7 @@ impl<C> Transition<'_, C> {
         };
         self.effects.push(Effect::Attempt(Attempt {
             request: release.request.clone(),
-            has_lacked_memory: release.lacks_memory,
+            has_lacked_memory: matches!(release.wait, Some(MemoryWait::NodeLacks(_))),
             is_retry: release.unanswered.is_none(),
             is_first: std::mem::take(&mut release.is_new),
             obstacle,
@@ -410,20 +418,19 @@ impl<C> Transition<'_, C> {
                 return Some(self.retry(release, &why, None));
             }
             // The release was forced during this attempt, so its sender gets the result of the next one.
-            AttemptEnd::NoCapacity(_) if cancels.is_empty() && release.request.force => {
+            AttemptEnd::Waits(_) if cancels.is_empty() && release.request.force => {
                 release.phase = Phase::Waiting { until: self.at.now };
                 return Some(release);
             }
-            AttemptEnd::NoCapacity(lacks) if cancels.is_empty() => {
-                let why = detail::release_lacks_memory(lacks);
-                return Some(self.retry(release, &why, Some(lacks)));
+            AttemptEnd::Waits(wait) if cancels.is_empty() => {
+                return Some(self.retry(release, &wait.sentence(), Some(wait)));
             }
             AttemptEnd::Failed(why) => {
                 self.fail(release, &why);
                 Ok(())
             }
-            AttemptEnd::NoCapacity(lacks) => {
-                self.fail(release, &detail::release_lacks_memory(lacks));
+            AttemptEnd::Waits(wait) => {
+                self.fail(release, &wait.sentence());
                 Ok(())
             }
             AttemptEnd::Released(ReleaseResult { released, settings }) => {
@@ -464,8 +471,13 @@ impl<C> Transition<'_, C> {
         }
     }
 
-    fn retry(&mut self, mut release: Release<C>, why: &str, lacks: Option<Mib>) -> Release<C> {
-        release.lacks_memory = lacks.is_some();
+    fn retry(
+        &mut self,
+        mut release: Release<C>,
+        why: &str,
+        wait: Option<MemoryWait>,
+    ) -> Release<C> {
+        release.wait = wait;
         let (why, pause) = (sanitize(why, DETAIL_MAX), release.pause);
         release.phase = Phase::Waiting {
             until: self.at.now + pause,
@@ -476,7 +488,8 @@ impl<C> Transition<'_, C> {
                 id: release.request.id,
                 why,
                 next_try: Some(self.at.wall_clock + pause),
-                lacks,
+                lacks: wait.and_then(MemoryWait::lacks),
+                growth: wait.and_then(MemoryWait::growth),
             };
             self.answer_request(release.take_sender(), Ok(CommandResult::Waiting(waiting)));
         }
@@ -509,6 +522,7 @@ impl<C> Transition<'_, C> {
                 why: format!("the guest has moved, and the agent of node {node} continues"),
                 next_try: None,
                 lacks: None,
+                growth: None,
             };
             return self.answer_request(sender, Ok(CommandResult::Waiting(waiting)));
         }

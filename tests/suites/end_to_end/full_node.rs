@@ -110,3 +110,38 @@ fn a_node_that_stays_full_names_a_migration_once() {
     assert!(!node.commands().concat().contains(&"migrate".to_owned()));
     assert!(daemon.stop().success());
 }
+
+#[test]
+fn a_pause_and_a_stop_restore_auto_ballooning_only_on_a_node_that_needs_it() {
+    for (node_gib, is_needed) in [(20, true), (64, false)] {
+        let vm = |id| {
+            Vm::stock(id)
+                .tags("autoscale")
+                .memory(OWN)
+                .balloon(2048)
+                .uses_memory(1000.0)
+        };
+        let node = Node::shaped(
+            |it| it.node.memory_mib = node_gib * 1024,
+            [101, 102, 103].map(vm),
+        );
+        node.write_config("profiles: {default: {watch_first: 0s, shrink: always, policy: threshold, threshold: {stabilization: {down: 0s}}}}\n");
+        let minimums = || {
+            (101..=103)
+                .filter(|id| node.conf(*id).contains("\nballoon: 2048"))
+                .count()
+        };
+        let restored = if is_needed { 3 } else { 0 };
+        let daemon = node.daemon();
+        eventually("the agent takes the balloons over", || minimums() == 0);
+
+        node.agent(["pause"]).succeeded();
+        daemon.await_decisions(3);
+        eventually("the pause has its effect", || minimums() == restored);
+        node.agent(["resume"]).succeeded();
+        eventually("the agent takes them over again", || minimums() == 0);
+        daemon.await_decisions(3);
+        daemon.stop();
+        assert_eq!(minimums(), restored);
+    }
+}

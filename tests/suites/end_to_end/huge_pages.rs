@@ -34,6 +34,9 @@ fn khugepaged_is_left_alone_until_the_agent_really_reclaims() {
     let daemon = node.daemon();
     decides(&daemon, 4);
     daemon.stop();
+    // `shrink_underused` has no effect of its own while `max_ptes_none` has its default.
+    assert_eq!(settings(&node), [DEFAULTS[0], "0\n"]);
+    node.write(FILES[1], DEFAULTS[1]);
 
     node.write_config(&format!("{QUICK}{GIVES_BACK}"));
     let dry = node.daemon_with(["--dry-run"]);

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::support::scenario::Curve;
 use crate::support::virtio_mem::{FILE, stock};
-use crate::support::{Daemon, Monitor, Node, Run, eventually, pause};
+use crate::support::{Daemon, Monitor, Node, Run, Vm, eventually, pause};
 
 /// The use of a VM of 4 GiB whose state exceeds the volume of Proxmox VE, even without rewritten pages.
 const BEYOND_THE_VOLUME: f64 = 9500.0;
@@ -17,11 +17,11 @@ const BEYOND_THE_VOLUME: f64 = 9500.0;
 const SLOW_TASK: &str = "- {command: qm, args: '101', at: allocated, do: delay, seconds: 2}\n";
 
 fn grown(mib: f64) -> (Node, Daemon) {
-    grown_within("300%", mib)
+    grown_within(stock(), "300%", mib)
 }
 
-fn grown_within(max: &str, mib: f64) -> (Node, Daemon) {
-    let node = Node::with([stock()]);
+fn grown_within(vm: Vm, max: &str, mib: f64) -> (Node, Daemon) {
+    let node = Node::with([vm]);
     let daemon = node.with_virtio_mem();
     node.await_test_of_virtio_mem();
     node.write_config(&FILE.replace("down: 3s", "down: 1h").replace("300%", max));
@@ -157,7 +157,7 @@ fn a_save_is_refused_if_its_volume_stays_too_small() {
 #[test]
 fn a_save_that_has_begun_too_early_is_cancelled() {
     // With a large lead, the VM would exceed the volume. QEMU then stops it for the save, and answers only afterwards.
-    let (node, daemon) = grown_within("200%", 5500.0);
+    let (node, daemon) = grown_within(stock(), "200%", 5500.0);
     eventually("the agent is stopped outside of the monitor", || {
         daemon.signal(Signal::SIGCONT);
         pause(Duration::from_millis(50));
@@ -177,11 +177,40 @@ fn a_save_that_has_begun_too_early_is_cancelled() {
 }
 
 #[test]
-fn the_save_of_a_busy_guest_is_cancelled_before_it_overflows() {
-    let (node, daemon) = grown(BEYOND_THE_VOLUME);
-    node.set_load(101, |load| load.cpu = Curve::Constant(1.5));
+fn a_busy_guest_is_throttled_for_its_save_and_a_very_busy_one_is_cancelled_in_time() {
+    let (node, daemon) = grown_within(stock().cores(4), "300%", BEYOND_THE_VOLUME);
+    node.set_load(101, |load| load.cpu = Curve::Constant(1.0));
+    eventually("the guest is busy", || node.vm(101).cpu_used >= 1.0);
+    snapshot(&node, "busy").succeeded();
+    eventually("a migration would have the usual throttle", || {
+        node.monitor(101).get("query-migrate-parameters", json!({}))["cpu-throttle-initial"] == 20
+    });
+
+    node.set_load(101, |load| load.cpu = Curve::Constant(4.0));
+    eventually("the guest is very busy", || node.vm(101).cpu_used > 3.5);
     assert_failed_cleanly(&node, &snapshot(&node, "refused"), "savevm not active");
     daemon.says("the guest changes its memory faster than");
+}
+
+#[test]
+fn nothing_is_plugged_while_the_guard_cannot_watch() {
+    let (node, daemon) = grown(1000.0);
+    daemon.stop();
+    let locks = node.path("var/lock/qemu-server");
+    std::fs::remove_dir_all(&locks).unwrap();
+    let daemon = node.daemon();
+    let problem = "no VM grows through virtio-mem";
+    daemon.says(problem);
+    node.set_load(101, |load| load.memory_mib = Curve::Constant(3500.0));
+    daemon.await_decisions(8);
+    assert_eq!(node.vm(101).requested_mib, 0);
+    for command in ["status", "doctor"] {
+        let screen = node.agent([command]).stdout;
+        assert!(screen.contains(problem), "{screen}");
+    }
+
+    std::fs::create_dir(&locks).unwrap();
+    eventually("the VM grows", || node.vm(101).plugged_mib > 64);
 }
 
 #[test]

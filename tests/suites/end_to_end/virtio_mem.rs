@@ -260,6 +260,24 @@ fn a_release_unplugs_what_the_guest_does_not_need() {
     assert_eq!(node.vm(101).balloon_mib, 4096);
 }
 
+#[test]
+fn a_release_during_a_job_keeps_the_score_and_ends_after_the_job() {
+    let (node, daemon) = grown(stock(), 6000.0);
+    let run = node.agent(["release", "101"]);
+    assert!(
+        run.code == Some(3) && run.stderr.contains("is not released yet"),
+        "{run:?}"
+    );
+    daemon.await_decisions(3);
+    assert_eq!(node.oom_score(101), "990");
+    assert_eq!(node.vm(101).oom_kills, 0);
+
+    node.fall();
+    daemon.eventually("the release has ended", |state| state["vms"][0].is_null());
+    assert!(node.vm(101).plugged_mib < 64);
+    eventually("the VM has the usual score", || node.oom_score(101) == "0");
+}
+
 /// A VM that has run with the device for ten minutes, as a clone without a record does.
 pub(crate) fn with_device(vm: Vm) -> Node {
     Node::with([vm.set("args", device()).up_for(600.0)])

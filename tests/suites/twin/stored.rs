@@ -34,7 +34,7 @@ fn assert_lacks(name: &str, kinds: &[Kind]) {
 fn an_auto_ballooned_vm_gets_its_memory_back_during_a_pause_beside_growth() {
     assert_lacks(
         "pause-beside-growth",
-        &[Kind::KillWithoutRange, Kind::KillAtPvestatdTarget],
+        &[Kind::KillWithoutRange, Kind::KillByPvestatdAlone],
     );
 }
 
@@ -123,6 +123,6 @@ fn an_unmanaged_auto_ballooned_vm_gets_its_memory_back_after_growth() {
         "killed-job-keeps-its-growth",
         "neighbour-held-at-pvestatd-target",
     ] {
-        assert_lacks(name, &[Kind::KillAtPvestatdTarget]);
+        assert_lacks(name, &[Kind::KillWithoutRange, Kind::KillByPvestatdAlone]);
     }
 }

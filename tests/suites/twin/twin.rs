@@ -11,7 +11,6 @@ use std::io::Write;
 use std::ops::Range;
 use std::sync::Mutex;
 
-use gate::Rates;
 use vm_autoscale_decide::safe_overcommit;
 use vm_autoscale_model::Protection;
 use vm_autoscale_model::failover::FailoverAnswer;
@@ -159,10 +158,9 @@ fn check(title: &str, headings: &[&str], days: &[Played]) {
         }
     }
     for (heading, runs) in groups {
-        let rates = Rates::of(&runs);
-        println!("{}", rates.row(heading));
+        let exceeded = gate::above_bounds(heading, &runs);
         if seeds() == BOUNDED_SEEDS {
-            wrong += &rates.above_bounds(heading);
+            wrong += &exceeded;
         }
     }
     assert!(wrong.is_empty(), "\n{wrong}");
@@ -175,6 +173,27 @@ fn ordinary_days_pass_the_gate() {
         let run = run(&day);
         ("ordinary", day, run)
     });
+    if let Ok(t) = std::env::var("AT") {
+        let t: Vec<u32> = t.split(':').map(|x| x.parse().unwrap()).collect();
+        let t = t[0] * 3600 + t[1] * 60 + t[2];
+        let (_, d, r) = &days[0];
+        let s = d.to_string();
+        for l in s.lines().take(d.guests.len() + 1) {
+            println!("@ {l}");
+        }
+        for e in d.events.iter().filter(|e| e.end() + 120 > t && e.at <= t) {
+            println!("@ {} {:?}", time(e.at), e.what);
+        }
+        let l: Vec<_> = r
+            .with_agent
+            .log
+            .iter()
+            .filter(|(a, _)| *a <= t + 12)
+            .collect();
+        for (a, x) in &l[l.len().saturating_sub(22)..] {
+            println!("@ {} {x}", time(*a));
+        }
+    } // DBG
     check("Ordinary days", &["ordinary"], &days);
 }
 

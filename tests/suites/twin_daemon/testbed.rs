@@ -83,6 +83,7 @@ pub(crate) fn playable(mut day: Day) -> (Day, BTreeSet<&'static str>) {
             what if what.guest().is_some_and(|vm| guest(vm).is_container()) => "containers",
             What::NodeShutdown { .. } => "the shutdown of the node",
             What::Revert { .. } => "Revert",
+            What::Stop { .. } => "the stop of a VM",
             What::Snapshot { .. } | What::Rollback { .. } => "snapshots",
             What::Trouble {
                 trouble: Trouble::Overload,

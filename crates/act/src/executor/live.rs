@@ -378,7 +378,9 @@ impl Executor {
         let setter = self.setter(kind);
         let floor = setter.floors.hold(vm);
         let record = async {
-            if kind == GuestKind::Qemu && update != FileUpdate::FollowVcpus {
+            if kind == GuestKind::Qemu
+                && !matches!(update, FileUpdate::FollowVcpus | FileUpdate::RestoreBalloon)
+            {
                 let checked = setter.check_lines(vm).await;
                 checked.map_err(OutcomeCause::from_error)?;
             }
@@ -388,7 +390,8 @@ impl Executor {
                 return Err(OutcomeCause::Retagged);
             }
 
-            let authorization = self.authorize(vm, false).await?;
+            let ignores_pause = update == FileUpdate::RestoreBalloon;
+            let authorization = self.authorize(vm, ignores_pause).await?;
             new_baseline = authorization.new_baseline;
             let option = match update {
                 FileUpdate::StopAutoBallooning => vec![("shares", "0".to_owned())],

@@ -63,6 +63,9 @@ impl Executor {
                 if !matches!(set, Err(OutcomeCause::MovedMeanwhile(_))) {
                     set?;
                 }
+                if matches!(step, Step::LowerBalloon(_)) {
+                    self.await_unplug(vm).await;
+                }
             }
             Step::CheckPending(options) => {
                 let pending = self.pending(vm, options).await?.into_iter();

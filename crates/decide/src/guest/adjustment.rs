@@ -28,6 +28,8 @@ pub(crate) struct Adjustment {
     pub(crate) in_use: Size,
     /// The part of that size which the guest keeps while another one waits for memory.
     pub(crate) keeps: Size,
+    /// The part of that size without which the guest loses a program: its need and its margin.
+    pub(crate) used: Size,
     /// The size for the peak of the last hours. The rest is idle.
     pub(crate) peak_size: Size,
     pub(crate) configured: Size,
@@ -96,14 +98,14 @@ impl Evaluation<'_> {
         let ahead = floor + state.rise.lead();
         let stop =
             |size| (range.stop_for(method, size)).max(method.valid_sizes.stop_at_least(ahead));
+        let is_calm = floor > Size::ZERO && enough < Size::INFINITE;
+        let only_need = stop(enough.min(floor + Size::from(TUNING.above_margin) * 0.5));
         // Below the reserve, the node's OOM killer is about to end a VM. A guest that does not grow then keeps only its need.
-        let keeps_only_need =
-            self.node.is_below_reserve && floor > Size::ZERO && enough < Size::INFINITE;
-        let in_use = stop(if keeps_only_need {
-            enough.min(floor + Size::from(TUNING.above_margin) * 0.5)
+        let in_use = if self.node.is_below_reserve && is_calm {
+            only_need
         } else {
-            enough
-        });
+            stop(enough)
+        };
         let keeps = if resource == Resource::Memory && self.node.has_waiting_need {
             in_use.min(stop(for_present))
         } else {
@@ -118,6 +120,10 @@ impl Evaluation<'_> {
             // Up to its configured size, a container counts with its usage, so a lower limit frees nothing.
             (GuestKind::Lxc, Resource::Memory) => keeps.max(configured),
             (GuestKind::Lxc, Resource::Cpu) => Size::INFINITE,
+            // The headroom and the recent peak of a VM with a range go before the growth that another guest uses.
+            _ if yields_used && is_calm && self.has_range && self.node.has_growth => {
+                keeps.min(configured).min(only_need.max(need.promised()))
+            }
             _ if yields_used => keeps.min(configured),
             _ => keeps,
         };
@@ -184,6 +190,7 @@ impl Evaluation<'_> {
             least: if can_shrink { least } else { current },
             in_use,
             keeps,
+            used: stop(floor).min(keeps),
             peak_size: stop(need.peak_size.max(enough)),
             configured,
             pvestatd_size,
@@ -213,12 +220,31 @@ impl Evaluation<'_> {
             && self.rises(vm, learned)
             && !self.node.is_below_reserve
             && !is_new;
-        if rises && !self.node.is_running_out {
-            method.allocation
-        } else if rises || self.snapshot.cluster.pause.is_some() {
-            configured
+        let mut protected = match (rises, self.node.is_running_out) {
+            (true, false) => method.allocation,
+            (true, true) => configured,
+            (false, _) => Size::ZERO,
+        };
+        // A slow rise does not protect a large page cache from the growth of another guest.
+        let is_needed = self.has_range && (self.node.has_growth || self.node.has_waiting_need);
+        if is_needed
+            && protected <= configured
+            && let Ok(floor) = self.memory_floor(vm)
+        {
+            let rise = learned
+                .state(vm.id, Resource::Memory)
+                .rise
+                .within(TUNING.rise_keeps);
+            protected = protected.min(
+                method
+                    .valid_sizes
+                    .stop_at_least(rise + (floor + TUNING.above_margin).into()),
+            );
+        }
+        if self.snapshot.cluster.pause.is_some() {
+            protected.max(configured)
         } else {
-            Size::ZERO
+            protected
         }
     }
 
@@ -351,6 +377,7 @@ impl Adjustment {
             current,
             in_use: current,
             keeps: current,
+            used: current,
             configured: method.configured_size(vm),
             peak_size: current,
             least: current,

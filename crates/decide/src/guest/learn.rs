@@ -32,6 +32,8 @@ pub(super) struct PolicyAnswer {
     pub(super) usage: Usage,
     /// Whether a shortage was measured. Only such a shortage is urgent when the node has little capacity.
     pub(super) under_pressure: bool,
+    /// Whether these measurements show an OOM kill.
+    pub(super) was_killed: bool,
     /// The widest range of all schedule windows.
     pub(super) range: Range,
     pub(super) want: Want,
@@ -148,6 +150,7 @@ impl Evaluation<'_> {
             .virtio_mem
             .has_failed(self.now);
         let may_plug = !has_failed
+            && !self.snapshot.host.demand.are_saves_unguarded
             && self
                 .vm_settings()
                 .uses(Method::VirtioMem, &vm.configured_options);
@@ -181,6 +184,7 @@ impl Evaluation<'_> {
         }
         state.watch(self.now, self.longest_interruption);
         let mut under_pressure = usage.under_pressure;
+        let mut was_killed = false;
         if resource == Resource::Memory {
             usage.least = (usage.least).max(watchdog::least_size(vm, usage.need().to_mib()));
             state.rise.record(usage.need(), usage.read);
@@ -191,8 +195,7 @@ impl Evaluation<'_> {
             kills.ignore_outdated_pressure_events(&mut usage, method.allocation);
             usage.under_pressure |= state.balloon.confirm_deflation(&usage, self.now);
             under_pressure = usage.under_pressure;
-            let was_killed =
-                kills.record(self.now, &usage, &state.rise, method.allocation, range.top);
+            was_killed = kills.record(self.now, &usage, &state.rise, method.allocation, range.top);
             kills.follow_idle_guest(
                 self.now,
                 &usage,
@@ -214,6 +217,7 @@ impl Evaluation<'_> {
         Ok(PolicyAnswer {
             usage,
             under_pressure,
+            was_killed,
             range,
             want,
             peak_size,

@@ -12,8 +12,8 @@ pub(crate) struct Measured {
     pub(crate) allocation: Reading<Amount>,
     /// Whether the need is rising.
     pub(crate) rises: bool,
-    /// Whether pvestatd shrinks the VM on a node above its target.
-    pub(crate) is_auto_ballooned: bool,
+    /// The memory that pvestatd takes from the VM on a node above its target; `None` without auto-ballooning.
+    pub(crate) above_minimum: Option<Size>,
     /// See [`live::reclaimed`].
     pub(crate) reclaimed: Size,
     /// See [`live::growth`].
@@ -35,7 +35,7 @@ impl Measured {
             need: need(vm, resource, method.unwrap_or(WITHOUT_CPU_METHOD)),
             allocation: allocation(vm, resource),
             rises: false,
-            is_auto_ballooned: false,
+            above_minimum: None,
             reclaimed: Size::ZERO,
             growth: Size::ZERO,
             deflatable: Size::ZERO,
@@ -63,10 +63,20 @@ impl Evaluation<'_> {
         let has = readings.allocation.get().map_or(Size::ZERO, Size::from);
         let within_size = has.min(vm.configured_options.most_memory().into());
         let occupied = Size::from(vm.memory.resident.get().unwrap_or_default());
+        let given = Size::from(
+            vm.memory
+                .balloon
+                .actual
+                .get()
+                .unwrap_or(vm.memory.configured),
+        );
+        let minimum = match vm.power {
+            Power::Running => vm.memory.auto_ballooning().minimum(),
+            _ => None,
+        };
         Measured {
             rises: self.rises(vm, learned),
-            is_auto_ballooned: vm.power == Power::Running
-                && vm.memory.auto_ballooning().can_lower(),
+            above_minimum: minimum.map(|minimum| (given - minimum.into()).max(Size::ZERO)),
             reclaimed: live::reclaimed(vm, balloon, self.widest.memory_max, self.now),
             growth: live::growth(vm, balloon, self.now),
             deflatable: live::deflatable(vm, balloon, self.now),

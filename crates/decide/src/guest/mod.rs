@@ -78,7 +78,8 @@ pub(crate) struct NodePressure {
     pub(crate) is_below_reserve: bool,
     /// Whether the configured sizes of running guests rank before the memory that others use above theirs.
     pub(crate) claims_used_memory: bool,
-    /// Whether the node is below its reserve, or is filling so fast that balloons must move now to prevent that.
+    /// Whether the node is below its reserve, or is filling so fast that balloons must move now to prevent that. Also while growth makes
+    /// pvestatd shrink a VM without a range, or a guest that rises within its configured size waits for memory.
     pub(crate) is_running_out: bool,
     /// Whether a guest waits for memory that it needs now.
     pub(crate) has_waiting_need: bool,

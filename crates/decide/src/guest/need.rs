@@ -43,6 +43,8 @@ pub(crate) struct Need {
     pub(super) ends_shortage: Option<Size>,
     /// Whether the VM uses its whole allocation, or the guest shows a shortage or has little free memory.
     pub(crate) is_starved: bool,
+    /// See [`vm_autoscale_model::Verdict::has_inferred_kill`].
+    pub(crate) has_inferred_kill: bool,
     /// The next steps of the policy, within the bounds.
     pub(super) outlook: Option<Outlook>,
     pub(crate) peaks: Vec<KnownPeak>,
@@ -153,6 +155,7 @@ impl Evaluation<'_> {
             is_starved: ends_shortage.is_some()
                 || lacks_margin
                 || wanted.has_bound(BoundCause::OomKill),
+            has_inferred_kill: answer.was_killed && usage.killed.is_none(),
             wanted,
             outlook: next,
             peaks,

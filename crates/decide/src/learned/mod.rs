@@ -226,11 +226,15 @@ impl Learned {
     }
 
     /// Whether a guest has just needed memory that the node did not have.
-    pub(super) fn has_waiting_need(&self, now: Moment) -> bool {
+    pub(super) fn has_waited(
+        &self,
+        now: Moment,
+        time: impl Fn(&ResourceLearned) -> Option<Moment>,
+    ) -> bool {
         let mut waits = self
             .vms
             .keys()
-            .filter_map(|vm| self.state(*vm, Resource::Memory).waited);
+            .filter_map(|vm| time(self.state(*vm, Resource::Memory)));
         waits.any(|at| at <= now && now.since(at) <= TUNING.still_waits)
     }
 

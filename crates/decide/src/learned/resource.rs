@@ -96,6 +96,9 @@ pub(crate) struct ResourceLearned {
     /// The last time at which the guest needed memory that the node did not have.
     #[serde(skip)]
     pub(crate) waited: Option<Moment>,
+    /// The same within its configured size, while the guest was about to run out.
+    #[serde(skip)]
+    pub(crate) waited_within_size: Option<Moment>,
     /// The memory that the guest has got ahead of its last rise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "advance")]

@@ -3,7 +3,7 @@
 //! | the device has | the agent |
 //! |---|---|
 //! | no request, and is untested in this boot | requests [`VirtioMem::TEST`] |
-//! | raised the guest's total | takes the test back |
+//! | raised the guest's total | lets the guest agent choose the zone for later memory, and takes the test back |
 //! | plugged memory that is offline | lets the guest agent bring it online |
 //! | failed | leaves only the test, so that it sees a later success |
 //! | less than the request, as after a migration or a save | repeats the request |
@@ -200,10 +200,12 @@ impl Plugging {
             is_offline || fault == Some(PlugFault::Stalled) && device.plugged > Mib::ZERO;
         let is_visit_due = match boot.visited {
             Some(at) => can_help && now.since(at) >= pause,
-            None => can_help || self.leaves_offline,
+            None => can_help || self.leaves_offline || boot.works,
         };
         if may_grow && is_visit_due && matches!(vm.lock.as_deref(), None | Some("backup")) {
-            self.boot.first_visit.get_or_insert(now);
+            if !boot.works || can_help {
+                self.boot.first_visit.get_or_insert(now);
+            }
             self.boot.visited = Some(now);
             return Some(VirtioMemStep::BringOnline);
         }

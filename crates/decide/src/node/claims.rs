@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use vm_autoscale_model::Size;
+use vm_autoscale_model::{Mib, Size};
 
 use super::balance::GuestTarget;
 use super::division::Division;
@@ -13,6 +13,12 @@ use crate::tuning::TUNING;
 pub(super) enum Rank {
     /// The needs that the node has refused.
     Need,
+    /// The memory without which growth makes pvestatd shrink a VM that has no range.
+    BallooningTarget,
+    /// The growth that programs use. The largest growth of the lowest priority comes last, so that a shortage ends only one job.
+    UsedGrowth(Reverse<u32>, Mib),
+    /// The headroom of a VM with a range, which otherwise belongs to its present need.
+    Headroom,
     /// The peaks of the last minutes.
     Recent,
     /// Half of the buffer.
@@ -25,6 +31,8 @@ pub(super) enum Rank {
     Windows,
     /// Half of each configured size, while growth goes before the other half.
     Half,
+    /// The memory above a written `host.max_memory`.
+    MaxMemory,
     /// The rest, for one priority after the other.
     Priority(Reverse<u32>, Purpose),
     /// See [`NodeMemory::set_aside`](super::memory::NodeMemory::set_aside).
@@ -35,7 +43,7 @@ pub(super) enum Rank {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Purpose {
-    /// Memory in use above the configured size, within [the bound](super::growth).
+    /// The headroom above the growth in use, within [the bound](super::growth), and the growth that guests wait for.
     Growth,
     /// See [`NodeMemory::to_fill_auto_ballooned`](super::memory::NodeMemory::to_fill_auto_ballooned).
     AutoBallooned,
@@ -44,8 +52,7 @@ pub(super) enum Purpose {
     /// The configured size of a guest whose page cache was too small.
     Cache,
     Configured,
-    /// Other memory in use above the configured size. Reclaiming it can cause an OOM kill, but without the agent the guest
-    /// would never have had it.
+    /// The rest of the recent peak above the configured size.
     AboveConfigured,
 }
 
@@ -103,7 +110,7 @@ struct Claim {
     /// The size that the guest keeps in any case.
     least: Size,
     /// The further memory that it asks for with each rank.
-    parts: [(Rank, Size); 8],
+    parts: [(Rank, Size); 10],
 }
 
 impl Claim {
@@ -149,7 +156,18 @@ impl Claim {
             Size::ZERO
         };
         let [first, second, third, fourth] = below_configured;
+        let used_growth = (adjustment.used - adjustment.configured).max(Size::ZERO);
+        let with_used_growth = if used_growth > Size::ZERO {
+            adjustment.used
+        } else {
+            Size::ZERO
+        };
         let sizes = [
+            (
+                Rank::UsedGrowth(priority, used_growth.to_mib()),
+                with_used_growth,
+            ),
+            (Rank::Headroom, adjustment.keeps.min(adjustment.configured)),
             first,
             second,
             third,

@@ -96,6 +96,12 @@ impl Grant {
         })
     }
 
+    /// Whether the node has refused configured memory to a guest that is about to lose a program.
+    pub(crate) fn runs_out_within_size(&self) -> bool {
+        self.refused.is_some_and(|it| it.demand == Demand::Need)
+            && (self.is_starved() || self.measured().rises)
+    }
+
     /// Whether the guest has growth, gets some now, or waits for it.
     pub(super) fn is_growing(&self) -> bool {
         self.planned_growth() > Size::ZERO

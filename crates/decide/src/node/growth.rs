@@ -2,8 +2,8 @@
 //!
 //! 1. A guest in need gets the node's available memory, also if that is configured for VMs that have not touched it.
 //! 2. If that is too little, Linux VMs with a range for their memory give up idle memory, if their priority is not higher. The guest gets
-//!    that memory once their balloons have freed it. [The division](super::memory_rule) ranks the growth in use before their past peaks.
-//! 3. A VM that needs its configured memory gets it, in the end also from the grown guest.
+//!    that memory once their balloons have freed it.
+//! 3. A VM that needs its configured memory gets it. The growth that programs use goes last, after all that VMs with a range can spare.
 //! 4. [Growth that is no longer used](return_unused) goes to any guest that lacks memory.
 //!
 //! The first sentence lets the commitments exceed the node by the growth in use. Untouched memory covers that until the rise of the
@@ -13,19 +13,20 @@
 
 use std::collections::BTreeMap;
 
-use vm_autoscale_model::{Mib, Reason, Size, Snapshot, VmId};
+use vm_autoscale_model::{
+    CountsOn, GuestKind, HostLimits, MemoryOvercommit, Power, Reason, Size, Snapshot, VmSettings,
+};
 
 use super::grant::Grant;
 use super::memory::NodeMemory;
-use super::overcommit::gives;
+use super::memory_rule::{capacity_for, kept_by_guests, lendable};
+use super::request::Demand;
 use crate::tuning::TUNING;
 
 /// The terms of the node's account for this rule. All are zero if the admin has set a ratio.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) struct Growth {
-    /// The growth that the bound allows to all VMs together.
-    pub(super) bound: Size,
-    /// The further growth that the bound and a written `host.max_memory` allow.
+    /// The further growth that the bound allows.
     pub(super) allowed: Size,
     /// The fraction of the present growth that is within the bound. It is less than 1 after other guests have arrived.
     pub(super) within_bound: f64,
@@ -38,12 +39,6 @@ pub(crate) struct Growth {
 }
 
 impl Growth {
-    /// The memory that guests of this `priority` can get at once or by reclaiming.
-    pub(super) fn left(self, priority: u32, grants: &[&mut Grant]) -> Size {
-        let lenders = grants.iter().filter(|g| g.standing().priority <= priority);
-        (self.unclaimed + lenders.map(|g| g.offer().lendable).sum()).min(self.allowed)
-    }
-
     /// Adds a scale-up by `amount`. Returns the part of it for which nothing is reclaimed yet.
     pub(super) fn add(&mut self, amount: Size) -> Size {
         let covered = (amount + self.cover).clamp(Size::ZERO, amount);
@@ -55,12 +50,13 @@ impl Growth {
 }
 
 /// Takes back the growth that guests do not use: at once if the node `is_short` of memory for a scale-up, and after [`growth_unused`](crate::tuning::Tuning::growth_unused) if
-/// a guest lacks its configured size. Otherwise it stays for the next job, until the policy takes it.
+/// a guest lacks its configured size, or a stopped VM with pinned memory would. Otherwise it stays for the next job, until the policy takes it.
 pub(super) fn return_unused(grants: &mut [&mut Grant], memory: &NodeMemory, is_short: bool) {
     let is_reduced =
         |g: &Grant| g.measured().reclaimed > Size::ZERO && g.offer().resting_size.is_some();
-    let is_missed =
-        grants.iter().any(|g| is_reduced(g)) || memory.available < memory.to_fill_auto_ballooned();
+    let is_missed = grants.iter().any(|g| is_reduced(g))
+        || memory.available < memory.to_fill_auto_ballooned()
+        || memory.lacks_for_pinned() > Size::ZERO;
     for grant in grants
         .iter_mut()
         .filter(|g| g.allocation_delta() <= Size::ZERO)
@@ -79,39 +75,73 @@ pub(super) fn return_unused(grants: &mut [&mut Grant], memory: &NodeMemory, is_s
     }
 }
 
-/// See [`vm_autoscale_model::MemoryAccount::short_ranges`]. The amount holds if no other guest grows, and all fill their page caches.
-pub(crate) fn short_ranges(
+/// Asks the rule what it would grant to each guest that wanted all memory now, once the balloons had moved.
+pub(crate) fn counts_on(
     grants: &[&mut Grant],
     memory: &NodeMemory,
     snapshot: &Snapshot,
-) -> BTreeMap<VmId, Mib> {
-    let reclaimable = |g: &Grant| {
-        let vm = snapshot.vms.get(&g.standing().vm)?;
-        (g.standing().has_range && !vm.memory.balloon.is_filled_at_boot)
-            .then_some(gives((vm, g.offer().least_size?)))
-    };
-    let mut by_priority = BTreeMap::<u32, Size>::new();
-    for grant in grants {
-        *by_priority.entry(grant.standing().priority).or_default() +=
-            reclaimable(grant).unwrap_or_default();
-    }
-    let short_range = |g: &Grant| {
-        let vm = snapshot.vms.get(&g.standing().vm)?;
-        let configured = Size::from(vm.configured_options.most_memory());
-        let has = (Size::from(g.measured().allocation.get()?) - configured).max(Size::ZERO);
-        let mut most = has + memory.for_extra(Size::ZERO).max(Size::ZERO);
-        if g.allowed().scale_up.may_borrow {
-            let up_to_priority: Size = by_priority
-                .range(..=g.standing().priority)
-                .map(|(_, it)| *it)
-                .sum();
-            let idle = up_to_priority - reclaimable(g).unwrap_or_default();
-            let kept = memory.usual_buffer.max(memory.for_auto_ballooned());
-            let free = memory.capacity - memory.configured - kept;
-            most = most.max((free + idle).min(memory.growth.bound));
+    host: &HostLimits,
+) -> CountsOn {
+    let owed = kept_by_guests(grants);
+    let mut by_priority = BTreeMap::new();
+    // `own` is the memory of the guest that the sums of the node count as available, or as reclaimable.
+    let mut left_for = |priority: u32, may_borrow: bool, own: Size, is_container: bool| {
+        let (lendable, uncommitted) = *by_priority.entry(priority).or_insert_with(|| {
+            (
+                lendable(grants, priority),
+                capacity_for(Demand::Extra, priority, grants, memory).0,
+            )
+        });
+        let own = if is_container {
+            own + memory.kept_beside_container()
+        } else {
+            own
+        };
+        // The account counts the untouched memory of a VM already.
+        let uncommitted = if is_container {
+            uncommitted - own
+        } else {
+            uncommitted.max(Size::ZERO)
+        };
+        if may_borrow {
+            uncommitted.max(memory.for_growth(lendable, owed + own))
+        } else {
+            uncommitted
         }
-        let steps = Mib(most.to_mib().0 / TUNING.worthwhile.0 * TUNING.worthwhile.0);
-        (configured + most < g.allowed().max?.into()).then_some((vm.id, steps))
     };
-    grants.iter().filter_map(|g| short_range(g)).collect()
+    let figure = |grant: &&mut Grant| {
+        let standing = grant.standing();
+        let measured = grant.measured();
+        let vm = snapshot
+            .vms
+            .get(&standing.vm)
+            .filter(|vm| vm.power == Power::Running)?;
+        let configured = Size::from(vm.configured_options.most_memory());
+        let below_configured = (configured - measured.allocation.get()?.into()).max(Size::ZERO);
+        let untouched = if grant.is_growing() {
+            Size::ZERO
+        } else {
+            measured.untouched
+        };
+        let own = untouched + below_configured + grant.offer().lendable - measured.deflatable;
+        let left = left_for(
+            standing.priority,
+            grant.allowed().scale_up.may_borrow,
+            own,
+            standing.kind == GuestKind::Lxc,
+        );
+        let has = configured + grant.planned_growth();
+        let least = match standing.kind {
+            GuestKind::Qemu => has,
+            GuestKind::Lxc => measured.need.get().map_or(has, Size::from),
+        };
+        Some((vm.id, CountsOn::figure(has + left).max(least.to_mib())))
+    };
+    let managed = grants.iter().filter_map(figure).collect();
+    let may_borrow = host.memory_overcommit == MemoryOvercommit::Auto;
+    CountsOn {
+        managed,
+        beyond_occupied: left_for(VmSettings::default().priority, may_borrow, Size::ZERO, true),
+        obstacle: memory.obstacle(),
+    }
 }

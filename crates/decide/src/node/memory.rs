@@ -17,8 +17,9 @@ mod terms;
 use std::collections::BTreeMap;
 
 use vm_autoscale_model::{
-    ContainerView, FailedPlug, HostLimits, LastBoot, MemoryAccount, MemoryDemand, Method, Mib,
-    Missing, Moment, NextStart, Reading, ReclaimCause, Resource, Size, Snapshot, VmId, VmView,
+    AutoBallooned, ContainerView, CountsOn, FailedPlug, GuestKind, HostLimits, LastBoot,
+    MemoryAccount, MemoryDemand, Method, Mib, Missing, Moment, NextStart, NodeObstacle, Power,
+    Reading, ReclaimCause, Resource, Size, Snapshot, VmId, VmView,
 };
 
 use super::grant::Grant;
@@ -50,14 +51,25 @@ pub(crate) struct NodeMemory {
     covered: Size,
     /// The memory that the node would lack beyond its slack, if no guest had more than its configured size.
     lack_without_growth: Size,
-    /// The memory above the reserve that is available while the node is at pvestatd's target, and whether pvestatd then shrinks a VM
-    /// that gives no memory for growth.
+    /// The memory above the reserve that is available while the node is at pvestatd's target, or at a written `host.max_memory`.
     at_pvestatd_target: Size,
-    pub(super) protects_auto_ballooned: bool,
+    pub(super) above_max_memory: Size,
+    /// The amount by which the node would exceed pvestatd's target if no guest had grown.
+    above_target_without_growth: Size,
+    /// The auto-ballooned VMs without a range, managed or not.
+    auto_ballooned: AutoBallooned,
+    /// The memory that managed VMs without a range have not touched.
+    untouched_without_range: Size,
+    /// The memory that would be unclaimed if no guest had grown or been reduced.
+    unclaimed_at_configured: Size,
+    /// The most that one container which is not growing can take within its limit.
+    largest_container: Size,
     /// See [`vm_autoscale_model::AutoBallooned::below_size`].
     missed_by_auto_ballooned: Size,
     displaces_auto_ballooned: bool,
     has_waiting_need: bool,
+    /// Whether a guest waits for memory within its configured size, and is about to run out.
+    has_refused_rise: bool,
     pub(super) is_paused: bool,
     /// The amount by which the configured sizes exceed the node, if it is within [`Self::slack`]. They then count as fitting.
     rounding: Size,
@@ -83,6 +95,8 @@ pub(crate) struct NodeMemory {
     just_stopped: Mib,
     peaks: BTreeMap<VmId, Mib>,
     stopped: BTreeMap<VmId, Mib>,
+    /// The largest stopped VM that takes all of its memory at its start.
+    largest_pinned: Size,
     boots: BTreeMap<VmId, LastBoot>,
     has_vms_without_range: bool,
     failed_plugs: BTreeMap<VmId, FailedPlug>,
@@ -251,10 +265,17 @@ impl NodeMemory {
             covered: terms.covered(),
             lack_without_growth: terms.lack_without_growth(),
             at_pvestatd_target: terms.at_pvestatd_target(),
-            protects_auto_ballooned: terms.auto_ballooned().is_some(),
+            above_max_memory: terms.above_max_memory(),
+            above_target_without_growth: terms.above_target_without_growth(),
+            auto_ballooned: terms.auto_ballooned().unwrap_or_default(),
+            untouched_without_range: Size::ZERO,
+            unclaimed_at_configured: Size::ZERO,
+            largest_container: snapshot.host.demand.largest_container.into(),
+            largest_pinned: largest_pinned(snapshot).into(),
             missed_by_auto_ballooned: terms.missed_by_auto_ballooned(),
             displaces_auto_ballooned: terms.displaces_auto_ballooned(),
-            has_waiting_need: learned.has_waiting_need(now),
+            has_waiting_need: learned.has_waited(now, |state| state.waited),
+            has_refused_rise: learned.has_waited(now, |state| state.waited_within_size),
             is_paused: snapshot.cluster.pause.is_some(),
             rounding: terms.rounding(),
             of_others: terms.of_others(),
@@ -316,15 +337,19 @@ impl NodeMemory {
         // Growth is granted against memory that other VMs can give only while a guest waits. Until they have given it, pvestatd takes it
         // from its own VMs, so those wait now.
         let squeezes_auto_ballooned = has_growth
-            && self.protects_auto_ballooned
+            && self.protected_vm().is_some()
             && self.available < self.for_auto_ballooned() - self.slack();
+        let is_shrinking_others = squeezes_auto_ballooned
+            && self.available + self.being_freed < self.for_shrinkable() - self.slack();
         NodePressure {
             is_buffer_gone: self.is_buffer_gone(),
             is_below_reserve: self.available < Size::ZERO,
             // Neither `make-room` nor swapping justifies the risk of an OOM kill.
             claims_used_memory: self.requested == Size::ZERO
                 && self.cause != ReclaimCause::Swapping,
-            is_running_out: self.available < self.expected_rise,
+            is_running_out: self.available < self.expected_rise
+                || is_shrinking_others
+                || self.has_refused_rise,
             has_waiting_need: self.has_waiting_need || squeezes_auto_ballooned,
             sizes_fit: self.sizes_fit(),
             displaces_auto_ballooned: self.displaces_auto_ballooned,
@@ -340,26 +365,107 @@ impl NodeMemory {
 
     /// Adds which of the managed VMs give no memory for growth.
     pub(super) fn note_ranges(&mut self, grants: &[&mut Grant]) {
-        let mut without_range = grants.iter().filter(|g| !g.standing().has_range);
-        self.has_vms_without_range |= without_range
-            .clone()
-            .any(|g| g.offer().least_size.is_some());
-        self.protects_auto_ballooned |= without_range.any(|g| g.measured().is_auto_ballooned);
+        let net_growth: Size = grants
+            .iter()
+            .map(|g| g.measured().growth - g.measured().reclaimed)
+            .sum();
+        self.unclaimed_at_configured = self.growth.unclaimed + self.being_freed + net_growth;
+        let containers = grants
+            .iter()
+            .filter(|g| g.standing().kind == GuestKind::Lxc && !g.is_growing());
+        self.largest_container = containers
+            .map(|g| g.measured().untouched)
+            .fold(self.largest_container, Size::max);
+        for grant in grants.iter().filter(|g| !g.standing().has_range) {
+            let measured = grant.measured();
+            self.has_vms_without_range |= grant.offer().least_size.is_some();
+            if grant.standing().kind == GuestKind::Qemu {
+                self.untouched_without_range += measured.untouched;
+            }
+            if let Some(above_minimum) = measured.above_minimum {
+                self.auto_ballooned
+                    .add(grant.standing().vm, above_minimum.to_mib(), Mib::ZERO);
+            }
+        }
+    }
+
+    /// The VM without a range that loses the most to pvestatd if growth fills the node beyond its target. `None` if the node would hold all
+    /// such VMs at their minimum without any growth too.
+    fn protected_vm(&self) -> Option<VmId> {
+        let (_, vm) = self.auto_ballooned.largest?;
+        (self.above_target_without_growth < self.auto_ballooned.above_minimum.into()).then_some(vm)
     }
 
     /// The memory above the reserve that growth leaves free, so that pvestatd shrinks no VM for it.
-    pub(super) fn for_auto_ballooned(&self) -> Size {
-        if self.protects_auto_ballooned {
-            self.at_pvestatd_target.max(Size::ZERO)
+    fn for_auto_ballooned(&self) -> Size {
+        self.protected_vm()
+            .map_or(Size::ZERO, |_| self.at_pvestatd_target.max(Size::ZERO))
+    }
+
+    /// The same as long as pvestatd can still take memory from those VMs.
+    pub(super) fn for_shrinkable(&self) -> Size {
+        if self.auto_ballooned.above_minimum > Mib::ZERO {
+            self.for_auto_ballooned()
         } else {
             Size::ZERO
         }
     }
 
-    /// The same plus the memory that pvestatd would give back to those VMs. pvestatd holds the node at its target, so the node's usage
+    /// The memory that stays available beside new growth for that reason. pvestatd cannot tell growth from the memory that other VMs
+    /// touch later, so theirs is included. Growth that only replaces reclaimed memory takes none of it.
+    fn kept_for_pvestatd(&self) -> Size {
+        self.protected_vm().map_or(Size::ZERO, |_| {
+            let with_untouched =
+                self.to_fill_auto_ballooned() + self.of_others + self.untouched_without_range;
+            with_untouched
+                .min(self.unclaimed_at_configured)
+                .max(self.for_auto_ballooned())
+        })
+    }
+
+    /// The further memory that stays available for that reason beside the growth of a container, which the agent cannot take back.
+    pub(super) fn kept_beside_container(&self) -> Size {
+        let kept = self.protected_vm().map_or(Size::ZERO, |_| {
+            self.kept_for_pvestatd() + self.largest_container
+        });
+        (kept - self.kept_for_pvestatd().max(self.kept_beside_growth())).max(Size::ZERO)
+    }
+
+    /// What keeps the node from granting more.
+    pub(super) fn obstacle(&self) -> NodeObstacle {
+        let is_tightest = self.kept_for_pvestatd() > self.kept_beside_growth();
+        NodeObstacle {
+            has_vms_without_range: self.has_vms_without_range,
+            auto_ballooned: self.protected_vm().filter(|_| is_tightest),
+        }
+    }
+
+    /// The memory that stays available beside growth for the node itself.
+    fn kept_beside_growth(&self) -> Size {
+        self.usual_buffer * TUNING.buffer_beside_growth + self.above_max_memory
+    }
+
+    /// The memory that the node would lack for the start of its largest stopped VM with pinned memory, which no balloon frees in time.
+    pub(super) fn lacks_for_pinned(&self) -> Size {
+        if self.largest_pinned > Size::ZERO {
+            self.largest_pinned - self.uncommitted()
+        } else {
+            Size::ZERO
+        }
+    }
+
+    /// Whether the VMs that run, or start with the node, fit it only with auto-ballooning.
+    pub(super) fn depends_on_auto_ballooning(&self) -> bool {
+        let peaks: Mib = self.peaks.values().copied().sum();
+        !self.sizes_fit() || Size::from(peaks) > self.capacity + self.reserve
+    }
+
+    /// [`Self::for_auto_ballooned`] plus the memory that pvestatd would give back to those VMs. pvestatd holds the node at its target, so the node's usage
     /// alone does not show what they have lost.
     pub(super) fn to_fill_auto_ballooned(&self) -> Size {
-        self.for_auto_ballooned() + self.missed_by_auto_ballooned
+        self.protected_vm().map_or(Size::ZERO, |_| {
+            self.for_auto_ballooned() + self.missed_by_auto_ballooned
+        })
     }
 
     /// The memory that is free for the guests, and the buffer, if none of these `grants` had growth.
@@ -388,10 +494,7 @@ impl NodeMemory {
     }
 
     /// The account for commands. An error names the reading that is missing for it.
-    pub(crate) fn into_account(
-        self,
-        short_ranges: BTreeMap<VmId, Mib>,
-    ) -> Result<MemoryAccount, Missing> {
+    pub(crate) fn into_account(self, counts_on: CountsOn) -> Result<MemoryAccount, Missing> {
         let free = self.uncommitted();
         let unoccupied = self.available - self.starting;
         self.unknown.map_or(
@@ -405,8 +508,7 @@ impl NodeMemory {
                 peaks: self.peaks,
                 stopped: self.stopped,
                 boots: self.boots,
-                short_ranges,
-                has_vms_without_range: self.has_vms_without_range,
+                counts_on,
                 failed_plugs: self.failed_plugs,
             }),
             Err,
@@ -418,7 +520,7 @@ impl NodeMemory {
         let free = (self.free - self.of_others + self.overcommit).min(self.available);
         // A VM that has only just stopped may be in a power cycle.
         let kept = self.buffer + self.set_aside + owed + self.just_stopped.into();
-        let below_target = self.growth.unclaimed - self.for_auto_ballooned();
+        let below_target = self.growth.unclaimed - self.kept_for_pvestatd();
         (free - kept)
             .min(free)
             .min(self.under_limits)
@@ -427,7 +529,8 @@ impl NodeMemory {
 
     /// The free memory for page caches above the configured size.
     pub(crate) fn for_caches(&self) -> Size {
-        (self.uncommitted() - self.buffer - self.set_aside).min(self.for_caches)
+        (self.uncommitted() - self.buffer - self.set_aside - self.largest_pinned)
+            .min(self.for_caches)
     }
 
     /// The memory that such caches must give up, because the node has filled since they grew.
@@ -452,25 +555,19 @@ impl NodeMemory {
         self.growth.unclaimed -= amount;
     }
 
-    /// The memory for [`Demand::Growth`](super::request::Demand) of this `priority` once balloons have freed it, if `owed` must stay
+    /// The memory for [`Demand::Growth`](super::request::Demand) once balloons have freed the `reclaimable` memory, if `owed` must stay
     /// free for other guests.
-    pub(crate) fn for_growth(&self, priority: u32, grants: &[&mut Grant], owed: Size) -> Size {
-        let buffer = self
-            .buffer
-            .max(self.usual_buffer)
-            .max(self.for_auto_ballooned());
-        let kept = buffer + owed + self.just_stopped.into();
-        let growth = Growth {
-            unclaimed: self.growth.unclaimed + self.being_freed - kept,
-            ..self.growth
-        };
-        growth.left(priority, grants)
+    pub(super) fn for_growth(&self, reclaimable: Size, owed: Size) -> Size {
+        let kept = self.kept_beside_growth().max(self.kept_for_pvestatd())
+            + owed
+            + self.just_stopped.into();
+        (self.growth.unclaimed + self.being_freed + reclaimable - kept).min(self.growth.allowed)
     }
 
     /// The part of that memory which is free now. It includes the buffer, which the balloons then free again.
-    pub(crate) fn for_growth_now(&self, owed: Size) -> Size {
-        let above_target = (self.for_auto_ballooned() - self.usual_buffer).max(Size::ZERO);
-        self.growth.unclaimed - above_target - owed - self.just_stopped.into()
+    pub(super) fn for_growth_now(&self, owed: Size) -> Size {
+        let kept = (self.kept_for_pvestatd() - self.usual_buffer).max(self.above_max_memory);
+        self.growth.unclaimed - kept - owed - self.just_stopped.into()
     }
 
     /// Adds a scale-up that was handed out for such a demand.
@@ -504,6 +601,26 @@ fn peaks(snapshot: &Snapshot, learned: &Learned) -> BTreeMap<VmId, Mib> {
         *peak = unasked.max(*peak);
     }
     peaks
+}
+
+/// The size of the largest stopped VM that pins its memory.
+fn largest_pinned(snapshot: &Snapshot) -> Mib {
+    let demand = &snapshot.host.demand;
+    let runs = |id: &VmId| {
+        demand.running.contains(id)
+            || snapshot
+                .vms
+                .get(id)
+                .is_some_and(|vm| vm.power != Power::Stopped)
+    };
+    let stopped = demand
+        .starts
+        .iter()
+        .filter(|(id, start)| start.pins_memory && !runs(id));
+    stopped
+        .map(|(_, start)| start.size)
+        .max()
+        .unwrap_or_default()
 }
 
 /// See [`MemoryAccount::boots`].

@@ -4,8 +4,8 @@
 //!
 //! 1. **Grant.** A guest that needs its own memory back gets any that is available. A need above the configured size gets
 //!    [the idle memory of others](super::growth), and other scale-ups only memory that is committed to nobody. If that is too little, guests give up their [surplus](super::surplus).
-//! 2. **Divide.** The node's memory is shared out in the order of [`Rank`]: needs, recent peaks, a free buffer, growth in
-//!    use, configured sizes, and last the rest of what guests have above those. This gives each guest a target size.
+//! 2. **Divide.** The node's memory is shared out in the order of [`Rank`]: needs, growth in use, recent peaks, a free
+//!    buffer, configured sizes, and last the rest of what guests have above those. This gives each guest a target size.
 //! 3. **Move.** If too little is free, guests above their target size shrink. If more is free, guests below it grow.
 //!
 //! A VM without a range for its memory keeps what it would have if no guest had grown, which a first division finds.
@@ -18,7 +18,9 @@
 
 use std::cmp::Reverse;
 
-use vm_autoscale_model::{Amount, CacheObstacle, Reason, ReclaimCause, Resource, Size, SmallCache};
+use vm_autoscale_model::{
+    Amount, CacheObstacle, GuestKind, Reason, ReclaimCause, Resource, Size, SmallCache,
+};
 
 use super::balance::{self, GuestTarget};
 use super::capacity::Capacity;
@@ -54,17 +56,22 @@ pub(crate) fn apply(grants: &mut [&mut Grant], memory: &mut NodeMemory) {
             (Rank::Buffer, buffer * 0.5),
         ]
     };
-    let mut kept_free = for_configured(memory.buffer);
     let awaited = awaited_growth(grants, memory);
     let for_growth: Size = awaited.iter().map(|(_, amount)| *amount).sum();
-    kept_free.extend(awaited);
     let has_growth = memory.growth.in_use + for_growth > Size::ZERO;
-    let mut set_aside = memory.set_aside;
-    if has_growth {
-        let (rank, amount) = kept_for_auto_ballooned(grants, memory);
-        kept_free.push((rank, amount));
-        set_aside = (set_aside - amount).max(Size::ZERO);
-    }
+    let (for_target, for_auto_ballooned) = if has_growth {
+        kept_for_auto_ballooned(grants, memory)
+    } else {
+        Default::default()
+    };
+    let mut kept_free = for_configured((memory.buffer - for_target).max(Size::ZERO));
+    kept_free.extend(awaited);
+    kept_free.push((Rank::BallooningTarget, for_target));
+    kept_free.push((rank_of_auto_ballooned(grants), for_auto_ballooned));
+    let beside_buffer = (for_target - memory.buffer).max(Size::ZERO) + for_auto_ballooned;
+    let for_max_memory = (memory.above_max_memory - beside_buffer).max(Size::ZERO);
+    kept_free.push((Rank::MaxMemory, for_max_memory));
+    let set_aside = (memory.set_aside - beside_buffer).max(Size::ZERO);
     kept_free.push((Rank::SetAside, set_aside));
     let within_bound = has_growth.then_some(memory.growth.within_bound);
     let planned = balance::planned_shrinks(grants);
@@ -154,7 +161,8 @@ fn awaited_growth(grants: &[&mut Grant], memory: &NodeMemory) -> Vec<(Rank, Size
     let refused = refused.filter(|(_, request)| request.demand == Demand::Growth);
     let mut awaited = Size::ZERO;
     let part = |(priority, request): (u32, Request)| {
-        let left = memory.for_growth(priority, grants, kept_from_growth(grants)) - awaited;
+        let left = memory.for_growth(lendable(grants, priority), kept_from_growth(grants, memory))
+            - awaited;
         let amount = request.extra.min(left).max(Size::ZERO);
         awaited += amount;
         (Rank::Priority(Reverse(priority), Purpose::Growth), amount)
@@ -162,18 +170,26 @@ fn awaited_growth(grants: &[&mut Grant], memory: &NodeMemory) -> Vec<(Rank, Size
     refused.map(part).collect()
 }
 
-/// The memory that stays free beside growth, so that pvestatd shrinks no VM for it. VMs give no more for this than the growth has taken.
-fn kept_for_auto_ballooned(grants: &[&mut Grant], memory: &NodeMemory) -> (Rank, Size) {
+/// The memory that stays free beside growth so that pvestatd shrinks no VM, and the further memory beside the buffer with which it gives
+/// them their sizes. VMs give no more for this than the growth has taken.
+fn kept_for_auto_ballooned(grants: &[&mut Grant], memory: &NodeMemory) -> (Size, Size) {
     let reclaimed: Size = grants.iter().map(|g| g.measured().reclaimed).sum();
-    let without_growth = memory.free_after_shrinks() - reclaimed + memory.growth.in_use;
-    let amount = memory.to_fill_auto_ballooned().min(without_growth) - memory.buffer;
+    let without_growth =
+        (memory.free_after_shrinks() - reclaimed + memory.growth.in_use).max(Size::ZERO);
+    let for_target = memory.for_shrinkable().min(without_growth);
+    let further =
+        memory.to_fill_auto_ballooned().min(without_growth) - for_target.max(memory.buffer);
+    (for_target, further.max(Size::ZERO))
+}
+
+/// That further memory follows the growth of the lowest priority.
+fn rank_of_auto_ballooned(grants: &[&mut Grant]) -> Rank {
     let grown = grants.iter().filter(|g| g.is_growing());
     let priority = grown
         .map(|g| g.standing().priority)
         .min()
         .unwrap_or_default();
-    let rank = Rank::Priority(Reverse(priority), Purpose::AutoBallooned);
-    (rank, amount.max(Size::ZERO))
+    Rank::Priority(Reverse(priority), Purpose::AutoBallooned)
 }
 
 /// Whether `guest` is so far below its target size that the agent reclaims memory from others for it.
@@ -241,8 +257,11 @@ pub(crate) fn capacity_for(
         Demand::Announced => (memory.uncommitted(), memory.untouched),
         Demand::Growth => {
             let (uncommitted, committed) = capacity_for(Demand::Extra, priority, grants, memory);
-            let owed = kept_from_growth(grants);
-            let idle = (memory.for_growth(priority, grants, owed)).min(memory.for_growth_now(owed));
+            let owed = kept_from_growth(grants, memory);
+            let uncommitted = uncommitted - (owed - kept_by_guests(grants));
+            let idle = memory
+                .for_growth(lendable(grants, priority), owed)
+                .min(memory.for_growth_now(owed));
             if idle >= memory.available {
                 (memory.available, Size::ZERO)
             } else {
@@ -265,8 +284,28 @@ pub(crate) fn capacity_for(
     }
 }
 
+/// The memory that VMs give up for growth of this `priority`.
+pub(super) fn lendable(grants: &[&mut Grant], priority: u32) -> Size {
+    let giving = grants.iter().filter(|g| g.standing().priority <= priority);
+    giving.map(|g| g.offer().lendable).sum()
+}
+
 /// The available memory that no growth can rest on. A guest fills its configured size before it fills its growth.
-fn kept_from_growth(grants: &[&mut Grant]) -> Size {
+fn kept_from_growth(grants: &[&mut Grant], memory: &NodeMemory) -> Size {
+    let is_container = |g: &&mut Grant| g.standing().kind == GuestKind::Lxc;
+    let asks = |g: &&mut Grant| {
+        g.is_growing() && (g.allocation_delta() > Size::ZERO || g.refused.is_some())
+    };
+    let for_container = if grants.iter().any(|g| is_container(g) && asks(g)) {
+        memory.kept_beside_container()
+    } else {
+        Size::ZERO
+    };
+    kept_by_guests(grants) + for_container
+}
+
+/// The part of that memory which managed guests can take without asking.
+pub(super) fn kept_by_guests(grants: &[&mut Grant]) -> Size {
     let grown = grants.iter().filter(|g| g.is_growing());
     deflatable(grants) + grown.map(|g| g.measured().untouched).sum()
 }

@@ -19,7 +19,7 @@ pub fn safe_overcommit(protection: Protection) -> f64 {
 }
 
 /// The memory that `vm` can do without for good, if it must keep `least`.
-pub(super) fn gives((vm, least): (&VmView, Mib)) -> Size {
+fn gives((vm, least): (&VmView, Mib)) -> Size {
     let configured = vm.configured_options.most_memory();
     let most = Size::from(configured) * (1.0 - TUNING.kept_from_growth.0);
     Size::from(configured.saturating_sub(least)).min(most)

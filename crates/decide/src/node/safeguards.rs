@@ -1,7 +1,9 @@
 //! Prepares the node for [a time in which the agent cannot act](crate::guest::absence). Every plan has this part, because a stop or a
 //! kill can come at any tick.
 
-use vm_autoscale_model::{Change, LiveSizes, Moment, Reason, Resource, Safeguards, Size};
+use vm_autoscale_model::{
+    Change, LiveSizes, Moment, Reason, Resource, Safeguards, Size, Snapshot, VmView,
+};
 
 use super::grant::Grant;
 use super::live_sizes::LiveGuest;
@@ -17,6 +19,7 @@ pub(crate) fn safeguards(
     guests: &[LiveGuest<'_>],
     live: &LiveSizes,
     node: Option<&NodeMemory>,
+    snapshot: &Snapshot,
     learned: &Learned,
     now: Moment,
 ) -> Safeguards {
@@ -30,10 +33,24 @@ pub(crate) fn safeguards(
     // A stop only returns what was reclaimed, and starts no command for that.
     at_stop.retain(|change| live.live_size(change).is_some_and(|it| !it.is_lasting));
     at_stop.extend(grants.iter().filter_map(shrink_at_stop));
+    let depends = node.is_some_and(NodeMemory::depends_on_auto_ballooning);
+    let taken_over = snapshot
+        .vms
+        .values()
+        .filter(|vm| depends && vm.owner == snapshot.node && lacks_its_minimum(vm));
     Safeguards {
         killed_first: killed_first.collect(),
         at_stop,
+        needs_auto_ballooning: taken_over.map(|vm| vm.id).collect(),
     }
+}
+
+/// Whether the agent has deleted the `balloon` of an auto-ballooned VM, and can write it back now.
+fn lacks_its_minimum(vm: &VmView) -> bool {
+    vm.configured_options.auto_ballooning().can_lower()
+        && vm.memory.balloon.configured.is_none()
+        && vm.lock.is_none()
+        && !vm.pending.iter().any(|option| option == "balloon")
 }
 
 /// The change that takes back the unused growth of a guest before the agent stops.

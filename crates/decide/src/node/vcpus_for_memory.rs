@@ -13,11 +13,11 @@ use super::grant::Grant;
 use crate::guest::allowance::Step;
 use crate::learned::{Learned, NeedOfLoad};
 
-/// Cuts the scale-ups in `of_cpu`. `short_ranges` has the growth of those guests whose maximum the node cannot back.
+/// Cuts the scale-ups in `of_cpu`. `by_node` has the memory that the node would grant to each guest.
 pub(crate) fn apply(
     of_cpu: &mut [&mut Grant],
     of_memory: &[&mut Grant],
-    short_ranges: &BTreeMap<VmId, Mib>,
+    by_node: &BTreeMap<VmId, Mib>,
     snapshot: &Snapshot,
     learned: &Learned,
 ) {
@@ -32,18 +32,18 @@ pub(crate) fn apply(
         {
             let memory = of_memory.iter().find(|g| g.standing().vm == id);
             let max = memory.and_then(|g| g.allowed().max);
-            let (counts_on, limit) = counts_on(vm, max, short_ranges.get(&id).copied());
+            let (counts_on, limit) = counts_on(vm, max, by_node.get(&id).copied());
             cut(grant, need, counts_on, limit);
         }
     }
 }
 
-/// The memory that `vm` can count on, if it can reach `max`, and the node can spare this `growth`.
-fn counts_on(vm: &VmView, max: Option<Amount>, growth: Option<Mib>) -> (Mib, MemoryLimit) {
+/// The memory that `vm` can count on, if it can reach `max`, and the node would grant it the size `by_node`.
+fn counts_on(vm: &VmView, max: Option<Amount>, by_node: Option<Mib>) -> (Mib, MemoryLimit) {
     let size = vm.configured_options.most_memory();
     let reachable = max.map_or(size, |max| Size::from(max).to_mib());
-    match growth {
-        Some(growth) if size + growth < reachable => (size + growth, MemoryLimit::Node),
+    match by_node {
+        Some(most) if most < reachable => (most, MemoryLimit::Node),
         _ => (reachable, MemoryLimit::Guest),
     }
 }

@@ -13,6 +13,7 @@ fn prepared() -> Harness {
         ceiling: Some(Mib::gib(16)),
         deflates: false,
         is_expected: true,
+        pins_memory: false,
     };
     harness.snapshot.host.demand.starts.insert(id, start);
     harness

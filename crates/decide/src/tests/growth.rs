@@ -3,7 +3,7 @@
 use super::memory_rule::set_priority;
 use super::when_needed::Node;
 use super::*;
-use vm_autoscale_model::Percent;
+use vm_autoscale_model::{AutoBallooned, NextStart, Percent};
 
 const GIB: u64 = 1024;
 
@@ -91,8 +91,8 @@ fn a_vm_without_a_range_gives_nothing_for_growth() {
     node.run(5);
     assert_eq!(node.sizes()[1..], [16 * GIB, 24 * GIB]);
     let account = node.step().account.unwrap();
-    assert!(account.has_vms_without_range);
-    assert_eq!(account.short_ranges[&101.try_into().unwrap()], Mib::ZERO);
+    assert!(account.counts_on.obstacle.has_vms_without_range);
+    assert_eq!(counts_on(&mut node), 8 * GIB);
 }
 
 #[test]
@@ -193,14 +193,10 @@ fn the_sizes_and_the_growth_stay_within_the_bound() {
 }
 
 #[test]
-fn nothing_is_reclaimed_for_a_lower_priority_or_against_a_written_limit() {
-    let cases: [fn(&mut Node); 3] = [
+fn nothing_is_reclaimed_for_a_lower_priority_or_against_a_written_ratio() {
+    let cases: [fn(&mut Node); 2] = [
         |node| set_priority(node, 101, 1),
         |node| node.harness.settings.host.memory_overcommit = RATIO_OF_ONE,
-        |node| {
-            let host = &mut node.harness.settings.host;
-            (host.max_memory, host.is_max_memory_written) = (Percent::whole(90), true);
-        },
     ];
     for arrange in cases {
         let mut node = just_fitting();
@@ -219,17 +215,127 @@ fn neighbours_that_need_their_configured_sizes_get_them_from_the_grown_guest() {
     assert!(node.sizes()[0] < 11 * GIB, "{:?}", node.sizes());
 }
 
-#[test]
-fn the_account_has_the_growth_that_the_node_can_back() {
-    let short_range = |mut node: Node| {
-        let ranges = node.step().account.unwrap().short_ranges;
-        ranges.get(&101.try_into().unwrap()).map(|mib| mib.0)
+/// The memory that VM 101 can count on.
+fn counts_on(node: &mut Node) -> u64 {
+    node.step().account.unwrap().counts_on.managed[&101.try_into().unwrap()].0
+}
+
+fn write_max_memory(node: &mut Node, percent: u32) {
+    let host = &mut node.harness.settings.host;
+    host.max_memory = Percent::whole(percent);
+    host.is_max_memory_written = true;
+}
+
+/// Adds an unmanaged auto-ballooned VM that occupies this much above its minimum. The node's use stays the same.
+fn add_auto_ballooned(node: &mut Node, target: u32, above_minimum: u64) {
+    let mut others = AutoBallooned {
+        target: Percent::whole(target),
+        ..AutoBallooned::default()
     };
-    assert_eq!(short_range(just_fitting()), Some(10_752));
+    others.add(200.try_into().unwrap(), Mib(above_minimum), Mib::ZERO);
+    node.harness.snapshot.host.demand.auto_ballooned = Some(others);
+}
+
+#[test]
+fn a_guest_gets_what_it_can_count_on() {
+    let cases: [(&str, fn(&mut Node), u64); 5] = [
+        ("neighbours with a range", |_| {}, 18),
+        (
+            "untouched memory",
+            |node| node.touched = vec![u64::MAX, 4 * GIB, 4 * GIB],
+            18,
+        ),
+        ("a lower priority", |node| set_priority(node, 101, 1), 8),
+        ("a written limit", |node| write_max_memory(node, 70), 10),
+        (
+            "an auto-ballooned VM",
+            |node| add_auto_ballooned(node, 80, 16 * GIB),
+            10,
+        ),
+    ];
+    for (what, arrange, at_least) in cases {
+        let mut node = just_fitting();
+        arrange(&mut node);
+        node.run(30);
+        let figure = counts_on(&mut node);
+        assert!(figure >= at_least * GIB, "{what}: {figure}");
+        assert!(
+            rise(&mut node, 0, figure - 256),
+            "{what}: {:?} of {figure}",
+            node.sizes()
+        );
+    }
+}
+
+#[test]
+fn the_agent_reclaims_to_stay_below_a_written_limit() {
     let mut node = just_fitting();
-    set_priority(&mut node, 101, 1);
-    assert_eq!(short_range(node), Some(0));
+    write_max_memory(&mut node, 70);
+    node.run(60);
+    let used: u64 = node.sizes().iter().sum();
+    let available = node.harness.snapshot.host.memory_available.get().unwrap();
+    let total = node.harness.snapshot.host.memory_total;
+    assert!(
+        used < 48 * GIB && available.0 + GIB >= total.0 * 3 / 10,
+        "{used} used, {available} of {total} available"
+    );
+    assert!(
+        rise(&mut node, 2, 23 * GIB),
+        "the limit keeps no guest from its configured size"
+    );
+}
+
+#[test]
+fn growth_in_use_goes_after_the_caches_and_the_headroom_of_neighbours() {
     let mut node = just_fitting();
-    node.harness.profile().memory.max = Some(Mib::gib(16));
-    assert_eq!(short_range(node), None);
+    assert!(rise(&mut node, 0, 14 * GIB));
+    node.run(10);
+    // The three needs and their margins fit, but not their headroom.
+    assert!(rise(&mut node, 1, 13 * GIB) && rise(&mut node, 2, 18 * GIB));
+    for _ in 0..30 {
+        node.step();
+        assert!(node.sizes()[0] > 14 * GIB, "{:?}", node.sizes());
+    }
+}
+
+#[test]
+fn an_auto_ballooned_vm_stops_growth_and_is_named_unless_it_is_at_its_minimum() {
+    for (above_minimum, grows) in [(0, true), (32 * GIB, false)] {
+        let mut node = without_ranges();
+        node.capacity = 58 * GIB;
+        add_auto_ballooned(&mut node, 70, above_minimum);
+        let obstacle = node.step().account.unwrap().counts_on.obstacle;
+        assert_eq!(obstacle.auto_ballooned.is_none(), grows);
+        assert_eq!(rise(&mut node, 0, 11 * GIB), grows, "{above_minimum}");
+    }
+}
+
+#[test]
+fn unused_growth_goes_back_while_a_stopped_vm_with_pinned_memory_would_not_fit() {
+    for (size, goes_back) in [(2, false), (16, true)] {
+        let mut node = without_ranges();
+        node.capacity = 64 * GIB;
+        let start = NextStart {
+            size: Mib::gib(size),
+            ceiling: None,
+            deflates: false,
+            is_expected: false,
+            pins_memory: true,
+        };
+        node.harness
+            .snapshot
+            .host
+            .demand
+            .starts
+            .insert(200.try_into().unwrap(), start);
+        assert!(rise(&mut node, 0, 13 * GIB));
+        node.needs[0] = GIB;
+        node.run(30);
+        assert_eq!(
+            node.sizes()[0] == 8 * GIB,
+            goes_back,
+            "{size}: {:?}",
+            node.sizes()
+        );
+    }
 }

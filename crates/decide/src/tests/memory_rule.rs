@@ -436,6 +436,7 @@ fn only_an_auto_ballooned_vm_shrinks_for_one_that_did_not_opt_in() {
         vms: 1,
         above_minimum: Mib::gib(1),
         below_size: Mib::ZERO,
+        largest: Some((Mib::gib(1), 200.try_into().unwrap())),
     });
     assert_eq!(cause(&node.run(10)), ReclaimCause::AutoBallooning);
     assert!(node.sizes()[0] < 4096);

@@ -138,6 +138,17 @@ fn a_minimum_alone_shrinks_nothing() {
 }
 
 #[test]
+fn a_range_shrinks_only_its_own_resource() {
+    let mut node = Node::with(&[8]);
+    let cpu = &mut node.harness.profile().cpu;
+    cpu.min = Some(Cores::whole(1));
+    cpu.max = Some(Cores::whole(4));
+    node.run(300);
+    assert_eq!(node.harness.vm(101).cpu.vcpus.get(), Some(1));
+    assert_eq!(node.sizes(), [8192]);
+}
+
+#[test]
 fn a_guest_grows_above_its_configured_size_and_comes_back_to_it() {
     let mut node = Node::with(&[8]);
     node.harness.profile().memory.max = Some(Mib::gib(16));

@@ -52,6 +52,8 @@ fn decision(after: Duration, cpu: Option<f64>, memory: Option<f64>) -> (Snapshot
             recommended: None,
             reason: Reason::Fits,
             misses_own_size: false,
+            is_starved: false,
+            has_inferred_kill: false,
             leaves_vcpus_offline: false,
             keeps_vcpus: false,
             small_cache: None,

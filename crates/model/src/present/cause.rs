@@ -29,6 +29,7 @@ impl fmt::Display for ReclaimCause {
             Self::FairShare => "another VM has too little page cache or free memory",
             Self::Arc => "the ZFS ARC has little memory left",
             Self::AutoBallooning => "Proxmox VE would shrink an auto-ballooned VM otherwise",
+            Self::MaxMemory => "the node is to stay below host.max_memory",
             Self::CpuOvercommit => "another VM waits for vCPUs at host.cpu_overcommit",
             Self::Pause => "the node is low on memory, and growth leaves also during a pause",
         })

@@ -1,6 +1,6 @@
 //! The texts that an event stores as its detail.
 
-use crate::{Actor, ChangeResult, ConfiguredOptions, GuestKind, Hint, Mib, NodeName, VmId};
+use crate::{Actor, ChangeResult, ConfiguredOptions, GuestKind, Hint, NodeName, VmId};
 
 /// The result of a `prepare` that changed nothing.
 pub const NOTHING_TO_SET: &str = "there was nothing to set";
@@ -21,11 +21,6 @@ pub const RELEASE_POSTPONED: &str =
     "the agent is stopping, and continues the release at its next start";
 /// The result of a `release` that a newer `release` of the same guest replaced.
 pub const RELEASE_REPLACED: &str = "a newer release command replaced this one";
-
-/// The state of a release for which the node `lacks` memory. Users of the guest read it, so it names no other guest.
-pub fn release_lacks_memory(lacks: Mib) -> String {
-    format!("the node lacks {lacks} of memory for the configured size")
-}
 
 /// The reason why a command is refused during the release of its guest.
 pub fn being_released(kind: GuestKind, vm: VmId) -> String {

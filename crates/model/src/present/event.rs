@@ -96,6 +96,7 @@ impl fmt::Display for Sentence<'_> {
             EventKind::HostLimit { resource, why } => {
                 write!(f, "the node has too little free {resource}: {why}")
             }
+            EventKind::ProgramKilled { why, .. } if !why.is_empty() => f.write_str(why),
             EventKind::ProgramKilled { count, .. } => {
                 let programs = counted(*count, "program");
                 write!(
@@ -253,6 +254,8 @@ impl Problem {
             Self::Facts(_) => "its data in /etc/pve/vm-autoscale cannot be used".to_owned(),
             Self::ChangeBlocked(_, resource) => format!("a change of {resource} is blocked"),
             Self::NextStart(_) => "conflicting options for its next start".to_owned(),
+            Self::SaveGuard => "snapshots of grown VMs are not protected".to_owned(),
+            Self::Shortage(_) => "was short of memory".to_owned(),
             Self::Killed(_) => "OOM kill on the node".to_owned(),
             Self::Rightsized(_) => "starved after rightsize".to_owned(),
             Self::Channel(name) => format!("the notification channel {name} fails"),
@@ -299,6 +302,8 @@ fn solved(problem: &Problem, guest: &str) -> String {
         Problem::NotSelected(_) => "the VM is no longer left unmanaged with a ceiling".to_owned(),
         Problem::NextStart(_) => "the options of the VM no longer contradict each other".to_owned(),
         Problem::Rightsized(_) => format!("the {guest} is no longer starved at its reduced size"),
+        Problem::SaveGuard => "snapshots are protected again, and VMs can grow".to_owned(),
+        Problem::Shortage(_) => "the shortage of memory is no longer recent".to_owned(),
         Problem::Killed(_) => "the OOM kill is no longer recent".to_owned(),
         Problem::Channel(name) => format!("the notification channel {name} works again"),
         Problem::Other(_) => format!("{} has ended", problem.title()),

@@ -17,6 +17,7 @@ mod reason;
 mod release_warning;
 mod rule;
 mod scaling_range;
+mod shortage;
 mod size_bound;
 mod small_cache;
 mod text;
@@ -34,11 +35,13 @@ pub use problem::{
     FREE_MEMORY_ON_NODE, blocked_change, failed_channel, failed_heartbeat, failed_program,
     kept_small, killed_in_container, killed_process, killed_vm, outdated_shared_files,
     possible_pause, quorum_problem, selected_only_here, selected_only_there, silent_pve_api,
-    slow_program, starved_below_maximum, unchanged, unknown_guest, verdict_problem,
+    slow_program, starved_below_maximum, unchanged, unguarded_saves, unknown_guest,
+    verdict_problem,
 };
 pub use reason::Tone;
 pub use rule::{adaptive_rule, cache_rule};
 pub use scaling_range::{overridden_by_manage, stay_released, stays_released};
+pub use shortage::{Loss, Shortage, ShortageCause};
 pub use text::{counted, span};
 pub use vcpus::{ADD_UDEV_RULE, CPU_LIMIT_COSTS, VCPU_SLOTS_COST, cpu_limit_offer, offline_vcpus};
 pub use virtio_mem::VIRTIO_MEM_COSTS;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
+use std::path::Path;
 
 use super::range_section;
 use super::reason::committed_suffix;
@@ -40,6 +41,15 @@ pub fn outdated_shared_files(why: impl Display) -> String {
 /// An API of Proxmox VE that cannot check the rights of users, because of `why`.
 pub fn silent_pve_api(why: &str) -> String {
     format!("only root can use the agent's API: {why}")
+}
+
+/// The folder of the `locks` of VMs, which the agent cannot watch because of `why`.
+pub fn unguarded_saves(locks: &Path, why: impl Display) -> String {
+    format!(
+        "no VM grows through virtio-mem, because its snapshots could not be protected: cannot watch {}: {why}; create that folder if it is \
+         missing, or raise fs.inotify.max_user_instances",
+        locks.display()
+    )
 }
 
 /// A heartbeat that fails: `why` continues the sentence.

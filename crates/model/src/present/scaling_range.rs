@@ -2,7 +2,8 @@
 
 use super::vcpus::{ADD_UDEV_RULE, cpu_limit_offer};
 use crate::{
-    AdminLimits, AmbiguousLimit, FixedBy, Hindrance, Reason, Resource, ScalingRange, VmId,
+    AdminLimits, AmbiguousLimit, FixedBy, Hindrance, NodeObstacle, Reason, Resource, ScalingRange,
+    VmId,
 };
 
 impl ScalingRange {
@@ -73,18 +74,11 @@ impl ScalingRange {
                 "{resource} has a ceiling that no longer fits this node: the VM can take so much without asking, at a boot or by \
                  deflate-on-oom, that the node's OOM killer ends a guest. Migrate a VM, or lower the ceiling with `qm set {vm} --memory MIB`."
             ),
-            Hindrance::NodeLacksMemory {
-                most,
-                has_vms_without_range,
-            } => {
-                let step = if *has_vms_without_range {
-                    "Select the other VMs and give them `memory: {min: 50%}`, so that they share their idle memory, or migrate a VM"
-                } else {
-                    "Migrate a VM, give one a smaller size, or raise the limits under `host`"
-                };
+            Hindrance::NodeLacksMemory { most, obstacle } => {
                 let most = resource.amount(*most);
+                let (cause, step) = (obstacle.cause(), obstacle.step());
                 format!(
-                    "{resource} can count on {most} of the {max} that you allow, because the node has no more to spare. {step}."
+                    "{resource} can count on {most} of the {max} that you allow, because {cause}. To get more, {step}."
                 )
             }
             Hindrance::NotAutomatic => format!(
@@ -202,6 +196,27 @@ impl ScalingRange {
             format!(", and shrinks to {least} when usage stays low")
         } else {
             format!(", and shrinks to {least} only if the node is low on memory")
+        }
+    }
+}
+
+impl NodeObstacle {
+    /// Why the node grants no more memory.
+    pub fn cause(self) -> String {
+        match self.auto_ballooned {
+            Some(vm) => format!("Proxmox VE would shrink VM {vm} on a fuller node"),
+            None => "the node has no more to spare".to_owned(),
+        }
+    }
+
+    /// The step with which it grants more.
+    pub fn step(self) -> String {
+        match self.auto_ballooned {
+            Some(vm) => format!("select VM {vm} and give it `memory: {{min: 50%}}`, or turn its auto-ballooning off with `qm set {vm} --delete balloon`"),
+            None if self.has_vms_without_range => {
+                "select the other VMs and give them `memory: {min: 50%}`, so that they share their idle memory, or migrate a VM".to_owned()
+            }
+            None => "migrate a VM, give one a smaller size, or raise the limits under `host`".to_owned(),
         }
     }
 }

@@ -3,7 +3,9 @@
 use serde::Serialize;
 
 use super::{Budgets, PolicyKind, VmSettings};
-use crate::{ConfiguredOptions, LedgerSettings, Prices, RelativeLimits, Resource, Window};
+use crate::{
+    ConfiguredOptions, Cores, LedgerSettings, Mib, Prices, RelativeLimits, Resource, Window,
+};
 
 /// When a guest goes below its configured size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -28,7 +30,7 @@ impl Shrink {
 
 impl VmSettings {
     /// Whether `resource` goes below the configured size also on a node with free capacity. With `auto`, it does for a guest that is
-    /// billed, or has a budget, another policy than `adaptive`, or both a minimum below its `configured` size and a maximum for one resource.
+    /// billed, or has a budget, another policy than `adaptive`, or both a minimum below its `configured` size and a maximum for this resource.
     /// The windows of its schedule count too. A minimum alone is only a floor.
     ///
     /// The settings must be the admin's, without the limits of users.
@@ -44,7 +46,7 @@ impl VmSettings {
         };
         match (of_resource, self.shrink) {
             (Shrink::Auto, Shrink::Auto) => {
-                self.is_billed(ledger) || self.is_sized_by_admin(configured)
+                self.is_billed(ledger) || self.is_sized_by_admin(resource, configured)
             }
             (Shrink::Auto, chosen) | (chosen, _) => chosen == Shrink::Always,
         }
@@ -56,9 +58,9 @@ impl VmSettings {
         self.budget != Budgets::default() || prices.any(|(_, prices)| *prices != Prices::default())
     }
 
-    fn is_sized_by_admin(&self, configured: &ConfiguredOptions) -> bool {
+    fn is_sized_by_admin(&self, resource: Resource, configured: &ConfiguredOptions) -> bool {
         let is_other = |policy| policy != PolicyKind::Adaptive;
-        self.has_range_below(configured)
+        self.has_range_below(resource, configured)
             || is_other(self.policy)
             || self
                 .schedule
@@ -66,24 +68,24 @@ impl VmSettings {
                 .any(|window| window.sets.policy.is_some_and(is_other))
     }
 
-    fn has_range_below(&self, configured: &ConfiguredOptions) -> bool {
+    fn has_range_below(&self, resource: Resource, configured: &ConfiguredOptions) -> bool {
         if !self.has_minimum() {
             return false;
         }
-        let (own, plain) = (self.for_guest(configured), configured.unprepared());
-        let has_maximum = |resource| own.maximum(resource, configured).is_some();
-        let is_cpu_below = |min| plain.cpu_size().is_none_or(|size| min < size);
+        let own = self.for_guest(configured);
+        let plain = configured.unprepared();
         let in_windows = own
             .schedule
             .iter()
             .map(|window| (window.sets.cpu_min, window.sets.memory_min));
-        in_windows
-            .chain([(own.cpu.min, own.memory.min)])
-            .any(|(cpu, memory)| {
-                cpu.is_some_and(is_cpu_below) && has_maximum(Resource::Cpu)
-                    || memory.is_some_and(|min| min < plain.most_memory())
-                        && has_maximum(Resource::Memory)
-            })
+        let is_below = |(cpu, memory): (Option<Cores>, Option<Mib>)| match resource {
+            Resource::Cpu => cpu.is_some_and(|min| plain.cpu_size().is_none_or(|size| min < size)),
+            Resource::Memory => memory.is_some_and(|min| min < plain.most_memory()),
+        };
+        own.maximum(resource, configured).is_some()
+            && in_windows
+                .chain([(own.cpu.min, own.memory.min)])
+                .any(is_below)
     }
 
     /// Whether a minimum is set for any resource, also in a window of the schedule.

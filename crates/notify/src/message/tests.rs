@@ -76,6 +76,7 @@ fn each_kind() -> Vec<Event> {
             EventKind::ProgramKilled {
                 resource: Resource::Memory,
                 count: 2,
+why: String::new(),
             },
         ),
         event(

@@ -233,6 +233,11 @@ impl VmConfig {
         self.hugepages.is_some() || self.passthrough || self.keeps_memory
     }
 
+    /// Whether QEMU takes all memory of the VM from the node's ordinary pages at its start, for a passed-through device.
+    pub fn pins_for_device(&self) -> bool {
+        self.passthrough && self.hugepages.is_none() && !self.keeps_memory
+    }
+
     /// What pvestatd can do with the balloon.
     pub fn auto_ballooning(&self) -> AutoBallooning {
         AutoBallooning::of(self.memory, self.balloon, self.shares)
@@ -243,13 +248,19 @@ impl VmConfig {
         let next = self.next();
         let has_ceiling =
             next.shares == Some(0) && next.balloon > Some(Mib::ZERO) && !next.is_windows();
-        let size = next.memory_given();
+        let size = if next.is_pinned() {
+            next.memory
+        } else {
+            next.memory_given()
+        };
         let is_expected = next.starts_with_node || has_ceiling && size < next.memory;
         (self.container.is_none() && !self.template).then_some(NextStart {
             size,
             ceiling: has_ceiling.then_some(next.memory),
             deflates: next.deflate_on_oom == Some(true),
             is_expected,
+            // Huge pages come from a pool of their own.
+            pins_memory: next.is_pinned() && next.hugepages.is_none(),
         })
     }
 

@@ -29,7 +29,7 @@ const SHARED: [&str; 10] = [
 /// The types that are local without that option. Any other one comes from a plugin of a third party.
 const NOT_SHARED: [&str; 5] = ["dir", "btrfs", "lvm", "lvmthin", "zfspool"];
 /// The storage that exists also without an entry (Plugin.pm: parse_config).
-const LOCAL: &str = "dir: local\n\tpath /var/lib/vz\n";
+pub(super) const LOCAL: &str = "dir: local\n\tpath /var/lib/vz\n\tcontent images\n";
 /// The options that name a volume, without their numbers.
 const DISKS: [&str; 8] = [
     "ide", "sata", "scsi", "virtio", "efidisk", "tpmstate", "rootfs", "mp",

@@ -55,10 +55,13 @@ pub(super) fn most_memory(config: &VmConfig) -> Mib {
     config.memory + config.configured_options().virtio_mem
 }
 
-/// Lets the kernel bring each memory block online that is added from now on, until the guest reboots. A choice of the guest's admin stays.
+/// Lets the kernel bring each memory block online that is added from now on, in a zone from which it can go again. That lasts until the guest
+/// reboots. A choice of the guest's admin stays.
 pub(super) async fn keep_memory_online(session: &mut Session) -> Result<(), GuestAgentError> {
     session.require(&FILE_EDITS).await?;
-    if session.read_file(AUTO_ONLINE, WORD_BYTES).await?.trim() != "offline" {
+    let choice = session.read_file(AUTO_ONLINE, WORD_BYTES).await?;
+    // The other values name a zone.
+    if !["offline", "online"].contains(&choice.trim()) {
         return Ok(());
     }
     match choose_movable_zone(session).await {
@@ -66,7 +69,10 @@ pub(super) async fn keep_memory_online(session: &mut Session) -> Result<(), Gues
         Ok(()) | Err(Failed(..)) => {}
         Err(why) => return Err(why),
     }
-    session.write_file(AUTO_ONLINE, "online").await
+    if choice.trim() == "offline" {
+        session.write_file(AUTO_ONLINE, "online").await?;
+    }
+    Ok(())
 }
 
 /// Lets the kernel keep its own data out of new memory, as far as it has enough other memory. Such data would prevent an unplug

@@ -52,6 +52,16 @@ impl From<SaveInfo> for SaveStatus {
     }
 }
 
+/// Proxmox VE turns `auto-converge` on for a save, which slows the vCPUs down while the passes over the memory do not get shorter
+/// (QEMU: migration/ram.c: migration_trigger_throttle). The setting also applies to later migrations.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Throttle {
+    /// The defaults of QEMU, which take a tenth more after every second pass.
+    Usual,
+    /// The vCPUs nearly stop after the second pass, as they do for a plain VM whose volume is full.
+    AtOnce,
+}
+
 /// A place in the queue of a monitor. QEMU serves no later client until it is dropped.
 #[derive(Debug)]
 pub struct Place(Option<UnixStream>);
@@ -104,6 +114,20 @@ impl<'a> HeldMonitor<'a> {
             let growth = device.growth().max(device.requested_growth()) + device.rest();
             (growth, PlugLimit::new(self.socket, most))
         }))
+    }
+
+    /// Sets how QEMU slows down a guest that changes its memory during a save.
+    pub async fn set_throttle(&mut self, throttle: Throttle) -> QueryResult<()> {
+        let parameters = match throttle {
+            Throttle::Usual => r#"{"cpu-throttle-initial":20,"throttle-trigger-threshold":50}"#,
+            Throttle::AtOnce => r#"{"cpu-throttle-initial":99,"throttle-trigger-threshold":10}"#,
+        };
+        parse_answer::<IgnoredAny>(
+            self.connection
+                .query("migrate-set-parameters", Some(parameters))
+                .await,
+        )
+        .map(drop)
     }
 
     pub async fn save_status(&mut self) -> QueryResult<SaveStatus> {

@@ -27,7 +27,7 @@ impl EarlierProblems {
                 // The tracker does not find these problems, so it cannot end them.
                 (
                     EventKind::Degraded {
-                        what: Problem::Channel(_) | Problem::Other(_),
+                        what: Problem::Channel(_) | Problem::Shortage(_) | Problem::Other(_),
                         ..
                     },
                     _,

@@ -1,4 +1,5 @@
 mod obstacles;
+mod shortages;
 
 use super::*;
 use vm_autoscale_decide::{self as decide, Learned};
@@ -16,6 +17,9 @@ struct Life {
     watch: ProblemTracker,
     /// The reason of the VM's verdict for each resource.
     reason: Option<Reason>,
+    /// A further change of each verdict.
+    adjust: fn(&mut Verdict),
+    log: Vec<Event>,
 }
 
 impl Life {
@@ -24,6 +28,8 @@ impl Life {
             snapshot: node([vm(101)]),
             watch: ProblemTracker::default(),
             reason: None,
+            adjust: |_| {},
+            log: Vec::new(),
         }
     }
 
@@ -42,6 +48,8 @@ impl Life {
             recommended: None,
             reason: reason.clone(),
             misses_own_size: false,
+            is_starved: false,
+            has_inferred_kill: false,
             leaves_vcpus_offline: false,
             keeps_vcpus: false,
             small_cache: None,
@@ -52,9 +60,11 @@ impl Life {
             allow: Allow::default(),
         };
         let reason = self.reason.iter();
-        reason
+        let mut verdicts: Vec<_> = reason
             .flat_map(|reason| Resource::ALL.map(|resource| verdict(reason, resource)))
-            .collect()
+            .collect();
+        verdicts.iter_mut().for_each(self.adjust);
+        verdicts
     }
 
     /// Simulates `seconds` seconds and calls `each` in every one. Returns the texts of the events.
@@ -86,6 +96,7 @@ impl Life {
                 .watch
                 .events(&self.snapshot, &plan, &Settings::default());
             lines.extend(events.iter().map(ToString::to_string));
+            self.log.extend(events);
         }
         lines
     }
@@ -141,29 +152,6 @@ fn an_offline_node_is_one_event_and_no_lasting_problem() {
         .set_problem(problem.clone(), Some("off".to_owned()));
     assert_eq!(life.live(600, |_| {}).len(), 1);
     assert!(life.watch.is_reported(&problem) && life.watch.lasting_problems().is_empty());
-}
-
-#[test]
-fn each_program_that_a_guest_killed_is_reported_once_also_after_a_silence() {
-    let mut life = Life::new();
-    let reported: Vec<String> = [Some(5), Some(5), Some(6), None, Some(8), Some(0), Some(1)]
-        .into_iter()
-        .flat_map(|killed| {
-            life.live(60, |life| {
-                let vm = life.snapshot.vms.values_mut().next().unwrap();
-                vm.memory.killed = killed;
-            })
-        })
-        .collect();
-    let event = |programs: &str| {
-        format!(
-            "VM 101 (web): the VM's kernel killed {programs} because the VM had too little memory"
-        )
-    };
-    assert_eq!(
-        reported,
-        ["1 program", "2 programs", "1 program"].map(event)
-    );
 }
 
 #[test]
@@ -359,16 +347,6 @@ fn a_policy_program_that_fails_is_a_problem_whatever_the_decision_says() {
              answers"
         ]
     );
-}
-
-#[test]
-fn a_guest_that_reports_a_kill_each_second_causes_one_event_a_minute() {
-    let reported = Life::new().live(120, |life| {
-        let vm = life.snapshot.vms.values_mut().next().unwrap();
-        *vm.memory.killed.get_or_insert(0) += 1;
-    });
-    assert_eq!(reported.len(), 2, "{reported:?}");
-    assert!(reported[1].contains("60 programs"), "{reported:?}");
 }
 
 #[test]

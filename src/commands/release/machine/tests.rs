@@ -168,7 +168,9 @@ impl World {
         let force = attempt.request.force;
         (self.disk, self.cluster) = (Some(attempt.request), None);
         match failure {
-            Some(FULL) if !force => return AttemptEnd::NoCapacity(Mib::gib(3)),
+            Some(FULL) if !force => {
+                return AttemptEnd::Waits(MemoryWait::NodeLacks(vm_autoscale_model::Mib::gib(3)));
+            }
             Some(FULL) | None => {}
             Some(why) => return AttemptEnd::Failed(why.to_owned()),
         }

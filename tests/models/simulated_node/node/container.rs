@@ -337,9 +337,9 @@ impl Container {
         (self.cpu_wanted, self.cpu_used) = (self.demand.cpu(age), used);
     }
 
-    /// The memory of the node that the container occupies, in KiB.
+    /// The memory of the node that the container occupies beside its page cache, in KiB.
     pub(crate) fn resident_kib(&self) -> u64 {
-        ((self.memory.kept() + self.memory.cache) * 1024.0) as u64
+        (self.memory.kept() * 1024.0) as u64
     }
 
     /// Updates the files that the kernel generates.

@@ -229,6 +229,8 @@ pub(crate) struct Machine {
     pub(crate) virtio_mem: Option<VirtioMem>,
     /// The last snapshot or hibernation.
     pub(crate) save: Save,
+    /// Whether the first throttle of a save nearly stops the vCPUs.
+    pub(crate) throttles_at_once: bool,
     /// Whether the guest runs.
     pub(crate) running: bool,
     /// Whether QEMU was started with `-S`, and the guest has never run.

@@ -24,6 +24,8 @@ pub(crate) struct Usage {
     pub(crate) swappable: f64,
     /// All other memory of guests.
     pub(crate) fixed: f64,
+    /// The page cache of containers, which the kernel drops like its own.
+    pub(crate) cache_of_containers: f64,
     /// The swap space that containers use because of their own limits.
     pub(crate) swap_of_containers: f64,
 }
@@ -98,7 +100,7 @@ impl Memory {
 
     /// MemFree.
     pub(crate) fn free(&self, spec: &NodeSpec) -> f64 {
-        self.balance(spec).max(0.0)
+        (self.balance(spec) - self.usage.cache_of_containers).max(0.0)
     }
 
     /// MemAvailable.
@@ -106,9 +108,12 @@ impl Memory {
         (self.balance(spec) + droppable(spec)).max(0.0)
     }
 
-    /// The page cache of the node itself.
+    /// The page cache of the node and its containers.
     pub(crate) fn cached(&self, spec: &NodeSpec) -> f64 {
-        own_files(spec) + self.balance(spec).clamp(-droppable(spec), 0.0)
+        own_files(spec)
+            + self
+                .balance(spec)
+                .clamp(-droppable(spec), self.usage.cache_of_containers)
     }
 
     /// The memory that the guests have touched, and for which the node has no place.

@@ -99,6 +99,7 @@ impl Machine {
             balloon: None,
             virtio_mem: None,
             save: Save::Done,
+            throttles_at_once: false,
             running: true,
             prelaunch: false,
             incoming: None,

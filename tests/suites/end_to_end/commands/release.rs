@@ -124,6 +124,19 @@ fn on_an_ordinary_node_an_impossible_hint_is_refused_and_the_emergency_stop_ends
 }
 
 #[test]
+fn the_pause_of_an_interrupted_emergency_stop_ends_by_itself() {
+    let node = Node::with([Vm::new(101).cores(8).cpu(0.1)]);
+    node.write_config(QUICK);
+    let daemon = node.daemon();
+    manages(&daemon, &[101]);
+    let reason = "`vm-autoscale release --all` is running";
+    node.agent(["pause", "--reason", reason]).succeeded();
+    daemon.says("was interrupted, so its pause has ended");
+    node.set_load(101, |load| load.cpu = 2.5.into());
+    eventually("the VM grows", || node.vm(101).vcpus > 1);
+}
+
+#[test]
 fn the_emergency_stop_works_while_the_data_directory_takes_no_file() {
     let node = Node::with([101, 102].map(|id| Vm::new(id).cores(8).cpu(2.5)));
     node.write_config(QUICK);

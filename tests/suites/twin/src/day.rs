@@ -32,6 +32,9 @@ pub struct Day {
     pub sizes_fit: bool,
     pub memory: i64,
     pub swap: i64,
+    /// The percentage that the admin has written as `host.max_memory`.
+    #[serde(default)]
+    pub max_memory: Option<i64>,
     /// Whether khugepaged takes back what balloons have freed, as it does unless `max_ptes_none` is 0.
     pub refills_huge_pages: bool,
     pub balloon: BalloonSpeed,
@@ -145,6 +148,8 @@ pub enum Quirk {
     /// The kernel writes to all memory before a driver loads, as with `init_on_free=1`.
     ClearsMemory,
     LeavesVcpusOffline,
+    /// A device is passed through, so QEMU takes all memory of the VM at its start.
+    PinsMemory,
 }
 
 /// How a guest treats the memory of virtio-mem.
@@ -227,6 +232,9 @@ pub enum What {
         lasts: u32,
     },
     Start {
+        vm: u32,
+    },
+    Stop {
         vm: u32,
     },
     PowerCycle {
@@ -446,6 +454,10 @@ impl Guest {
         self.system == System::Windows
     }
 
+    pub fn pins_memory(&self) -> bool {
+        self.quirk == Some(Quirk::PinsMemory)
+    }
+
     /// Whether the guest's profile allows twice its configured size.
     pub fn may_grow(&self) -> bool {
         matches!(self.tag, Some(LARGE | LARGE_BY_THRESHOLD | PREPARING))
@@ -543,13 +555,18 @@ impl Guest {
             None if !self.is_windows() => ("", "kvm: 0\n"),
             _ => ("", ""),
         };
+        let device = if self.pins_memory() {
+            "hostpci0: 0000:01:00.0\n"
+        } else {
+            ""
+        };
         let (balloon, memory) = if self.has_ceiling {
             (format!("balloon: {memory}\nshares: 0\n"), 2 * memory)
         } else {
             (balloon, *memory)
         };
         format!(
-            "{agent}{args}{balloon}cores: {cores}\n{kvm}memory: {memory}\n{meta}name: vm{id}\nostype: {ostype}\n{own}{tags}"
+            "{agent}{args}{balloon}cores: {cores}\n{device}{kvm}memory: {memory}\n{meta}name: vm{id}\nostype: {ostype}\n{own}{tags}"
         )
     }
 
@@ -592,6 +609,7 @@ impl What {
             | Self::Reads { vm, .. }
             | Self::Busy { vm, .. }
             | Self::Start { vm }
+            | Self::Stop { vm }
             | Self::PowerCycle { vm }
             | Self::RebootInside { vm }
             | Self::Failover { vm }
@@ -650,8 +668,8 @@ impl fmt::Display for Day {
         let (seed, memory, fills) = (self.seed, self.memory, time(self.caches_fill_at));
         writeln!(
             f,
-            "TWIN_SEED={seed}: {configured} MiB of guests on a node of {memory} MiB, with {} balloons",
-            self.balloon.name
+            "TWIN_SEED={seed}: {configured} MiB of guests on a node of {memory} MiB, with {} balloons and max_memory {:?}",
+            self.balloon.name, self.max_memory
         )?;
         for guest in &self.guests {
             let config = guest.config().replace('\n', ", ");

@@ -88,6 +88,7 @@ fn day(seed: u64, count: u32) -> Day {
         sizes_fit: false,
         memory: NODE,
         swap: 0,
+        max_memory: None,
         refills_huge_pages: false,
         balloon: BalloonSpeed::KVM,
         guests,

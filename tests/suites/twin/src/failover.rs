@@ -55,6 +55,7 @@ impl Failover {
             sizes_fit: false,
             memory: 0,
             swap: 0,
+            max_memory: None,
             refills_huge_pages: false,
             balloon: BalloonSpeed::EMULATED,
             guests,

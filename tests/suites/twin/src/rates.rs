@@ -136,6 +136,7 @@ impl Trial {
             sizes_fit: true,
             memory: 128 * 1024 * i64::from(self.guests),
             swap: 0,
+            max_memory: None,
             refills_huge_pages: false,
             balloon: self.balloon,
             guests: ids.map(|vm| self.guest(vm)).collect(),

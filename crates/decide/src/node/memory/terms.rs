@@ -135,7 +135,9 @@ impl<'a> Terms<'a> {
 
     /// The memory that starting VMs can touch before a balloon has freed any.
     pub(super) fn rise_of_starts(&self) -> Size {
-        self.of_starting_vms().min(TUNING.freed_during_start())
+        self.of_starting_vms()
+            .min(TUNING.freed_during_start())
+            .max(self.demand.pinning.into())
     }
 
     /// The most memory that the node may use by `max_memory` and the reserve.
@@ -145,6 +147,14 @@ impl<'a> Terms<'a> {
             .max_memory
             .share_of(self.total)
             .min(without_reserve)
+    }
+
+    pub(super) fn above_max_memory(&self) -> Size {
+        if self.limits.is_max_memory_written {
+            self.used() + self.above_reserve - self.most_used()
+        } else {
+            Size::ZERO
+        }
     }
 
     /// The most memory that may be committed by `memory_overcommit`.
@@ -211,14 +221,9 @@ impl<'a> Terms<'a> {
     }
 
     pub(super) fn growth(&self) -> Growth {
-        let mut allowed = self.most_growth() - self.managed.grown;
-        if self.limits.is_max_memory_written {
-            allowed = allowed.min(self.most_used() - self.used() - self.managed.growing);
-        }
         let claimed = self.of_starting_vms() + self.of_arrivals() + self.of_released();
         Growth {
-            bound: self.most_growth(),
-            allowed,
+            allowed: self.most_growth() - self.managed.grown,
             within_bound: self.within_bound(),
             in_use: self.growth_in_use(),
             unclaimed: self.above_reserve - claimed - self.managed.above_configured,
@@ -317,6 +322,12 @@ impl<'a> Terms<'a> {
         self.above_reserve + self.above_target(self.demand.auto_ballooned.unwrap_or_default())
     }
 
+    pub(super) fn above_target_without_growth(&self) -> Size {
+        let growth =
+            self.managed.grown.max(self.managed.growth_in_use) - self.managed.above_configured;
+        self.above_target(self.demand.auto_ballooned.unwrap_or_default()) - growth.max(Size::ZERO)
+    }
+
     pub(super) fn missed_by_auto_ballooned(&self) -> Size {
         self.demand
             .auto_ballooned
@@ -375,6 +386,10 @@ impl<'a> Terms<'a> {
             ReclaimCause::Swapping
         } else if is_low && self.starting() > Size::ZERO {
             ReclaimCause::Start
+        } else if self.free() < self.above_max_memory()
+            && self.above_max_memory() > self.usual_buffer()
+        {
+            ReclaimCause::MaxMemory
         } else if !is_low && self.for_pvestatd() > self.for_arc() {
             ReclaimCause::AutoBallooning
         } else if !is_low && self.for_arc() > Size::ZERO {

@@ -88,6 +88,10 @@ pub(crate) fn execute(vm: &mut Vm, command: &str, arguments: &Value, now: f64) -
         "query-proxmox-support" => Ok(query_proxmox_support()),
         "query-migrate-capabilities" => Ok(json!([])),
         "migrate-set-capabilities" => Ok(json!({})),
+        "migrate-set-parameters" => save::set_parameters(vm, arguments),
+        "query-migrate-parameters" => {
+            Ok(json!({"cpu-throttle-initial": if vm.machine.throttles_at_once { 99 } else { 20 }}))
+        }
         "savevm-start" => save::start(vm, arguments, now),
         "query-savevm" => Ok(save::query(vm, now)),
         "savevm-end" => save::end(vm, now),

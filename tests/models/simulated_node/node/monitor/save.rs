@@ -63,10 +63,14 @@ pub(super) fn start(vm: &mut Vm, arguments: &Value, now: f64) -> Reply {
     };
     let plugged = vm.machine.virtio_mem.as_ref().map_or(0, |it| it.plugged);
     let used = vm.guest.memory(&vm.machine).resident;
-    // A stopped guest is saved before QEMU answers again. A running one needs two passes, and a busy one more than any volume holds.
+    // A stopped guest is saved before QEMU answers again. A running one needs two passes. A busy one rewrites a fifth of its memory for each
+    // core in every pass, until the throttle stops it: never by default, and otherwise after three further passes.
     let (written, lasts) = if vm.machine.ram() + plugged + MARGIN < volume {
-        let is_busy = vm.cpu_used >= 1.0;
-        let written = if is_busy { f64::INFINITY } else { 2.0 * used };
+        let written = match (vm.cpu_used >= 1.0, vm.machine.throttles_at_once) {
+            (false, _) => 2.0 * used,
+            (true, false) => f64::INFINITY,
+            (true, true) => used * (1.0 + 3.0 * (vm.cpu_used / 5.0).min(1.0)),
+        };
         (written, written.min((volume / MIB) as f64) / WRITES)
     } else {
         (used, 0.0)
@@ -76,6 +80,14 @@ pub(super) fn start(vm: &mut Vm, arguments: &Value, now: f64) -> Reply {
         until: now + lasts,
         fits: written <= (volume / MIB) as f64,
     };
+    Ok(json!({}))
+}
+
+/// `migrate-set-parameters`.
+pub(super) fn set_parameters(vm: &mut Vm, arguments: &Value) -> Reply {
+    if let Some(initial) = arguments["cpu-throttle-initial"].as_u64() {
+        vm.machine.throttles_at_once = initial == 99;
+    }
     Ok(json!({}))
 }
 

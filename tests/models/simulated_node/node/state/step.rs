@@ -164,6 +164,7 @@ impl Node {
         let usage = Usage {
             swappable: mib(self.vms.values().map(Vm::touched).sum()),
             fixed: mib(huge + real + of_containers),
+            cache_of_containers: containers().map(|ct| ct.memory.cache).sum(),
             swap_of_containers: containers().map(|ct| ct.memory.swapped).sum(),
         };
         self.host.memory.advance(&self.scenario.node, usage, dt)

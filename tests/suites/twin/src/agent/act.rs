@@ -309,6 +309,28 @@ impl Executor {
         Ok(())
     }
 
+    /// Makes an `update` that needs no `qm`.
+    pub(super) fn edit_file(
+        &mut self,
+        world: &mut World<'_>,
+        vm: VmId,
+        update: FileUpdate,
+    ) -> Result<(), String> {
+        let edit = match update {
+            FileUpdate::RestoreVcpus => OwnedConfig::restore_vcpus,
+            FileUpdate::RestoreBalloon => OwnedConfig::restore_balloon,
+            _ => OwnedConfig::delete_minimum,
+        };
+        let edits = OwnedConfig::read(&world.files, &node(), vm)
+            .and_then(|guest| edit(&guest, &world.files, moment(world.now)))
+            .map_err(|why| why.to_string())?;
+        self.edits
+            .extend(edits.into_iter().filter_map(|edit| edit.by_hand(vm, true)));
+        world.read_config(vm.get());
+        update_notes(world, vm.get(), &Occasion::AfterCommand);
+        Ok(())
+    }
+
     pub(super) fn is_idle(&self) -> bool {
         self.tasks.is_empty()
     }
@@ -516,8 +538,9 @@ impl Executor {
             }
             Phase::Begun | Phase::Checks | Phase::TriesSoftLimit => {
                 let is_for_stopped = task.purpose == Purpose::Record(FileUpdate::RestoreVcpus);
+                let is_always_due = task.purpose == Purpose::Record(FileUpdate::RestoreBalloon);
                 let is_paused = world.has(Trouble::Pause) && !change.ignores_pause();
-                if is_paused || world.vm(id).runs() == is_for_stopped {
+                if !is_always_due && (is_paused || world.vm(id).runs() == is_for_stopped) {
                     return Err(skipped(
                         "paused, or the guest has stopped or started".to_owned(),
                     ));
@@ -530,20 +553,7 @@ impl Executor {
                     | FileUpdate::DeleteMinimum),
                 ) = task.purpose
                 {
-                    let restore = match update {
-                        FileUpdate::RestoreVcpus => OwnedConfig::restore_vcpus,
-                        FileUpdate::RestoreBalloon => OwnedConfig::restore_balloon,
-                        _ => OwnedConfig::delete_minimum,
-                    };
-                    let edits = OwnedConfig::read(&world.files, &node(), change.vm)
-                        .and_then(|guest| restore(&guest, &world.files, moment(now)))
-                        .map_err(|why| skipped(why.to_string()))?;
-                    let by_hand = edits
-                        .into_iter()
-                        .filter_map(|edit| edit.by_hand(change.vm, true));
-                    self.edits.extend(by_hand);
-                    world.read_config(id);
-                    update_notes(world, id, &Occasion::AfterCommand);
+                    self.edit_file(world, change.vm, update).map_err(skipped)?;
                     return Err(Outcome::Applied);
                 }
                 let container = world.vm_mut(id).container.as_mut();

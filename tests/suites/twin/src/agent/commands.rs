@@ -25,6 +25,7 @@ fn read_guest(world: &World<'_>, id: u32) -> Result<OwnedConfig, String> {
 }
 
 pub(super) fn manage(world: &mut World<'_>, id: u32) -> Result<(), String> {
+    world.vm_mut(id).is_released = false;
     let tag = world.vm(id).guest.tag;
     tag.map_or(Ok(()), |tag| {
         world.qm_set(id, &[("tags", Some(tag.to_owned()))])
@@ -102,6 +103,9 @@ impl CommandRun<'_, '_> {
                         let result = self.step(&guest, step);
                         self.world.read_config(id);
                         command.note(result?);
+                        if matches!(step, Step::LowerBalloon(_)) {
+                            readings.vm = None;
+                        }
                     }
                     if plan.is_last {
                         return Ok(());

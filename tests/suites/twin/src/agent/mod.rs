@@ -16,8 +16,8 @@ use vm_autoscale_decide::{Learned, plan};
 use vm_autoscale_model::ticks::{Runner, Schedule};
 use vm_autoscale_model::visits::BEAT;
 use vm_autoscale_model::{
-    Actor, Amount, Candidate, Change, ChangeResult, ClusterFindings, Hold, LastBoot, LiveSize,
-    MemoryAccount, Mib, Pause, Resource, Settings, VmId,
+    Actor, Amount, Candidate, Change, ChangeResult, ClusterFindings, FileUpdate, Hold, LastBoot,
+    LiveSize, MemoryAccount, Mib, Pause, Resource, Settings, VmId,
 };
 use vm_autoscale_observe::Readings;
 use vm_autoscale_plans::Due;
@@ -90,6 +90,8 @@ struct Process {
     rounds: (u32, ClusterFindings),
     /// The balloons that the last decision would set if the service stopped.
     at_stop: Vec<(Change, LiveSize)>,
+    /// The VMs that would get their `balloon` back then.
+    needs_auto_ballooning: Vec<VmId>,
 }
 
 impl Process {
@@ -275,6 +277,15 @@ impl Agent {
     }
 
     pub(crate) fn order(&mut self, vm: u32, command: Command) {
+        // `manage` ends a release that waits.
+        if command == Command::Manage
+            && self
+                .process
+                .as_mut()
+                .is_some_and(|it| it.retries.remove(&vm).is_some())
+        {
+            self.orders.retain(|order| *order != (vm, Command::Release));
+        }
         self.orders.push((vm, command));
     }
 
@@ -298,6 +309,12 @@ impl Agent {
             self.log.push((world.now, action));
         }
         process.executor.advance(world);
+        for vm in &process.needs_auto_ballooning {
+            process
+                .executor
+                .edit_file(world, *vm, FileUpdate::RestoreBalloon)
+                .ok();
+        }
     }
 
     /// Runs the second of `world`, and shows `judge` what the changes and the commands have done.
@@ -331,6 +348,7 @@ impl Agent {
             assessed: BTreeMap::new(),
             rounds: Default::default(),
             at_stop: Vec::new(),
+            needs_auto_ballooning: Vec::new(),
         });
         let mut ended = self.advance(&mut process, world);
         process.observer.end_visits(world);
@@ -445,6 +463,9 @@ impl Agent {
             .iter()
             .filter_map(with_size)
             .collect();
+        process
+            .needs_auto_ballooning
+            .clone_from(&plan.safeguards.needs_auto_ballooning);
         for (vm, is_first) in &plan.safeguards.killed_first {
             world.vm_mut(vm.get()).oom_score = if *is_first { RAISED_OOM_SCORE } else { 0 };
         }
@@ -571,7 +592,7 @@ impl Agent {
                     waiting.push(id);
                     process.executor.reserved.extend(is_release.then_some(vm));
                 }
-                Err(Refusal::LacksMemory(_)) => {
+                Err(Refusal::Waits(_)) => {
                     process.retries.insert(id, now + RELEASES_AGAIN);
                 }
                 Err(_) if is_release => {

@@ -25,7 +25,7 @@ use vm_autoscale_pve::qmp::{Answers, Balloon, GuestStats, MemorySize};
 use vm_autoscale_pve::{Running, TargetSize, capabilities};
 
 use super::{CPUS, candidate, span};
-use crate::day::Guest;
+use crate::day::{Guest, QEMU};
 use crate::world::{Place, Qemu, Statistics, Vm, World, moment, node, vm_id};
 
 /// The seconds between two readings of a control group's memory.
@@ -141,6 +141,7 @@ impl Observer {
             } else if let Some(running) = &vm.container {
                 unselected.untouched = unselected.untouched + container::sudden_growth(running);
                 host.demand.running.insert(vm_id(vm.guest.id));
+                host.demand.largest_container = host.demand.largest_container.max(vm.config.memory);
             }
         }
         (host.cpus, host.memory_total) = (Cores::whole(CPUS), mib(world.day.memory));
@@ -223,7 +224,11 @@ fn add_other(host: &mut HostView, unselected: &mut Unselected, vm: &Vm<'_>, qemu
     } else {
         config.memory_given()
     };
-    let (untouched, demand) = (size.saturating_sub(resident), &mut host.demand);
+    let demand = &mut host.demand;
+    let untouched = size.saturating_sub(resident);
+    if config.pins_for_device() {
+        demand.pinning = demand.pinning + untouched;
+    }
     unselected.cores = unselected.cores + Cores::whole(qemu.vcpus);
     unselected.untouched = unselected.untouched + untouched;
     demand.running.insert(vm_id(vm.guest.id));
@@ -239,9 +244,12 @@ fn add_other(host: &mut HostView, unselected: &mut Unselected, vm: &Vm<'_>, qemu
     }
     if !arrives && config.auto_ballooning().can_lower() {
         let sum = demand.auto_ballooned.get_or_insert_default();
-        sum.vms += 1;
-        sum.above_minimum = sum.above_minimum + resident.saturating_sub(config.memory_given());
-        sum.below_size = sum.below_size + config.memory.saturating_sub(resident);
+        let above_minimum = resident.saturating_sub(config.memory_given() + mib(QEMU));
+        sum.add(
+            vm_id(vm.guest.id),
+            above_minimum,
+            config.memory.saturating_sub(resident),
+        );
     }
 }
 

@@ -4,7 +4,8 @@ use std::path::Path;
 
 use vm_autoscale_config::{NotifySection, Section};
 use vm_autoscale_model::{
-    CpuMethod, MemoryMethod, Mode, Percentage, PolicyKind, Settings, Shrink, VmEntry, VmSettings,
+    CpuMethod, MemoryMethod, Mode, Percent, Percentage, PolicyKind, Settings, Shrink, VmEntry,
+    VmSettings,
 };
 
 use crate::day::{Day, Listing, System};
@@ -94,6 +95,10 @@ fn from_readme(day: &Day) -> Settings {
         .into(),
     };
 
+    if let Some(percent) = day.max_memory {
+        settings.host.max_memory = Percent::whole(percent as u32);
+        settings.host.is_max_memory_written = true;
+    }
     settings.vms.clear();
     for guest in &day.guests {
         match guest.listing {

@@ -224,6 +224,7 @@ impl Draw {
             sizes_fit: overcommit.is_none(),
             memory: 0,
             swap: 0,
+            max_memory: None,
             refills_huge_pages: false,
             balloon: BalloonSpeed::EMULATED,
             guests: Vec::new(),

@@ -4,14 +4,17 @@
 //! guests follow each other, and the neighbours rise afterwards.
 //!
 //! The sizes fit with 0 to 25 % to spare, and up to three guests may grow. The others are unmanaged, share the node, or are only selected
-//! by a pattern. A quarter of the chains of jobs end with a paused or stopped agent.
+//! by a pattern. A quarter of the chains of jobs end with a paused or stopped agent, and in some the admin releases the growing guest.
+//!
+//! Some nodes have a written `host.max_memory`, a small VM that auto-ballooning holds at its minimum, or a VM with passthrough that
+//! starts on demand after the jobs.
 
 use fastrand::Rng;
 
 use super::{Draw, FASTEST_RISE, MODERATE_RISE, rise_speed};
 use crate::day::{
     BalloonSpeed, Begins, CACHES_FILL, Command, Day, Edit, Event, Guest, Listing, OwnOption, Plugs,
-    System, Trouble, What,
+    Quirk, System, Trouble, What,
 };
 
 /// The second by which the admin has given each prepared VM its power cycle.
@@ -42,9 +45,7 @@ pub fn ordinary_day(seed: u64) -> Day {
         }
     }
     let in_first_hour = draw.rng.u32(POWER_CYCLES_END + 60..3000);
-    for at in [in_first_hour, draw.time(), draw.time()] {
-        draw.pipeline(at);
-    }
+    let chains = [in_first_hour, draw.time(), draw.time()].map(|at| draw.pipeline(at));
     for guest in draw.guests_where(|guest| guest.capped_cores() < guest.cores) {
         let at = draw.time();
         draw.add(
@@ -56,12 +57,86 @@ pub fn ordinary_day(seed: u64) -> Day {
         );
     }
     let spare = draw.pick(&[0, 0, 10, 25]);
+    draw.releases_during_jobs(&chains);
+    if draw.chance(30) {
+        draw.pinned_vm(&chains);
+    }
+    if draw.chance(25) {
+        draw.small_auto_ballooned_vm();
+    }
+    draw.day.max_memory = draw.chance(20).then_some(90);
     draw.day.memory = draw.memory(None) * (100 + spare) / 100;
     draw.day.events.sort_by_key(|event| event.at);
     draw.day
 }
 
+/// The last job of a chain.
+struct LastJob {
+    vm: u32,
+    /// The seconds at which it has all of its memory, and at which it ends.
+    peaks: u32,
+    ends: u32,
+}
+
 impl Draw {
+    /// The admin releases a guest during its job, and manages it again later.
+    fn releases_during_jobs(&mut self, chains: &[LastJob]) {
+        for job in chains {
+            if self.chance(15) {
+                self.order(job.peaks + 10, job.vm, Command::Release);
+                self.order(job.ends + 1200, job.vm, Command::Manage);
+            }
+        }
+    }
+
+    /// Adds a stopped VM with passthrough, which runs for a while after each chain of jobs.
+    fn pinned_vm(&mut self, chains: &[LastJob]) {
+        let guest = Guest {
+            quirk: Some(Quirk::PinsMemory),
+            begins: Begins::Stopped,
+            ..Self::unmanaged_vm(150, self.pick(&[8192, 16384]))
+        };
+        for job in chains {
+            let at = job.ends + self.rng.u32(40..300);
+            self.add(at, What::Start { vm: guest.id });
+            let at = at + self.rng.u32(600..3600);
+            self.add(at, What::Stop { vm: guest.id });
+        }
+        self.day.guests.push(guest);
+    }
+
+    /// Adds a VM that pvestatd holds at its minimum on a full node.
+    fn small_auto_ballooned_vm(&mut self) {
+        self.day.guests.push(Guest {
+            balloon: Some(1024),
+            ..Self::unmanaged_vm(160, 2048)
+        });
+    }
+
+    fn unmanaged_vm(id: u32, memory: i64) -> Guest {
+        Guest {
+            id,
+            memory,
+            balloon: None,
+            cores: 2,
+            tag: None,
+            listing: None,
+            cap: None,
+            system: System::Linux,
+            reports_stalls: false,
+            onlines_dimms: false,
+            deflates_on_oom: false,
+            has_ha: false,
+            quirk: None,
+            plugs: Some(Plugs::Stock),
+            has_ceiling: false,
+            sibling: None,
+            base: 400,
+            files: memory * 2,
+            begins: Begins::Running,
+        }
+    }
+
     /// Lets up to three guests grow. The others are unmanaged as in the quick start, share the node, have no range, or are a mixture.
     fn follow_readme(&mut self) {
         let others: &[Option<Listing>] = self.pick(&[
@@ -102,19 +177,24 @@ impl Draw {
 
     /// Each guest that may grow runs a job above its configured size, after the job before it has ended. Then the neighbours start
     /// programs within their configured sizes. Sometimes they do so during the last job, and the admin has paused or stopped the agent.
-    fn pipeline(&mut self, mut at: u32) {
-        let mut last_peak = at;
+    fn pipeline(&mut self, mut at: u32) -> LastJob {
+        let mut last = None;
         for guest in self.guests_where(Guest::may_grow) {
             let percent = self.rng.i64(120..=175);
             let speed = rise_speed(&mut self.rng);
             let lasts = self.rng.u32(120..600);
             let end = self.program(at, &guest, percent, speed, lasts);
-            last_peak = end - lasts;
+            last = Some(LastJob {
+                vm: guest.id,
+                peaks: end - lasts,
+                ends: end,
+            });
             at = end + self.rng.u32(5..60);
         }
+        let last = last.unwrap();
         at += 30;
         if self.chance(25) {
-            at = last_peak + 20;
+            at = last.peaks + 20;
             let trouble = self.pick(&[Trouble::Pause, Trouble::AgentDown]);
             if trouble == Trouble::AgentDown {
                 self.add(at, What::StopService);
@@ -133,6 +213,7 @@ impl Draw {
             let speed = self.rng.i64(MODERATE_RISE..=FASTEST_RISE);
             self.program(at, &guest, percent, speed, 300);
         }
+        last
     }
 
     /// Starts a program with which `guest` needs this `percent` of its configured size. Returns the second at which it ends.

@@ -5,16 +5,18 @@ use vm_autoscale_pve::Hotplug;
 use super::{GuestCause, HostCause, Judge};
 use crate::day::{OWN_USE, QEMU, Trouble};
 use crate::generate::{MODERATE_RISE, RESERVE, SLOW_RISE};
-use crate::world::{Place, Victim, Vm, World};
+use crate::world::{BALLOONING_TARGET, Place, Victim, Vm, World};
 
 /// The seconds that the agent gets to catch up after it was stopped or hindered.
 pub(super) const CATCHES_UP: u32 = 30;
 /// A kill by the host is put down to a start or a command of this many seconds before.
 const FILLS_WITHIN: u32 = 300;
+/// The seconds in which pvestatd gives 9 GiB back to a VM.
+pub(super) const PVESTATD_RETURNS: u32 = 900;
 /// The memory beyond its need without which a guest cannot run.
 const MARGIN: i64 = 128;
 
-fn is_above_size(vm: &Vm<'_>) -> bool {
+pub(super) fn is_above_size(vm: &Vm<'_>) -> bool {
     vm.usable()
         .is_some_and(|has| has > vm.configured_size + 256)
 }
@@ -25,14 +27,38 @@ pub(super) fn needs(world: &World<'_>) -> i64 {
     OWN_USE + world.vms.iter().map(need).sum::<i64>()
 }
 
+/// Whether the agent may reduce `vm` for the growth of another guest.
+pub(super) fn gives_memory(vm: &Vm<'_>) -> bool {
+    vm.guest.has_range() && vm.is_managed() && !vm.guest.is_windows()
+}
+
+/// The most memory that the node may use beside growth. It keeps its reserve and a written `host.max_memory`, and stays below the target
+/// of pvestatd while that can shrink a VM without a range.
+pub(super) fn most_with_growth(world: &World<'_>) -> i64 {
+    let can_shrink = |vm: &Vm<'_>| {
+        let least = vm.config.auto_ballooning().minimum();
+        let above = |least: vm_autoscale_model::Mib| vm.usable() > Some(least.0 as i64);
+        !gives_memory(vm) && least.is_some_and(above)
+    };
+    let target = world
+        .vms
+        .iter()
+        .any(can_shrink)
+        .then_some(BALLOONING_TARGET);
+    let lines = world.day.max_memory.into_iter().chain(target);
+    let memory = world.day.memory;
+    lines
+        .map(|percent| memory * percent / 100)
+        .fold(memory - RESERVE, i64::min)
+}
+
 /// The memory of the node that `growing` cannot get. Another VM with a range keeps its need or half of its size, and any other guest
 /// all that it occupies.
 pub(super) fn kept_from_growth(world: &World<'_>, growing: &Vm<'_>) -> i64 {
     let keeps = |vm: &Vm<'_>| {
-        let gives = vm.guest.has_range() && vm.is_managed() && !vm.guest.is_windows();
         if vm.guest.id == growing.guest.id {
             QEMU
-        } else if gives {
+        } else if gives_memory(vm) {
             vm.resident()
                 .min(QEMU + vm.need().max(vm.configured_size / 2))
         } else {
@@ -125,8 +151,8 @@ impl Judge {
         first(causes).unwrap_or(HostCause::CachesGrow)
     }
 
-    /// Whether `vm` lacks memory for a reason that the day without the agent does not have, and that the agent must accept.
-    pub(super) fn is_beyond_agent(&self, world: &World<'_>, vm: &Vm<'_>) -> bool {
+    /// Whether `vm` `lacks` this memory for a reason that the day without the agent does not have, and that the agent must accept.
+    pub(super) fn is_beyond_agent(&self, world: &World<'_>, vm: &Vm<'_>, lacks: i64) -> bool {
         // An overcommitted node has reduced the VM, and no agent has run here since it arrived.
         let has_not_met_agent =
             (vm.qemu.as_ref()).is_some_and(|qemu| qemu.is_resumed && qemu.started > self.ran);
@@ -144,12 +170,21 @@ impl Judge {
                 .vms
                 .iter()
                 .any(|other| other.guest.id != vm.guest.id && other.runs() && is_enlarged(other));
-        // A released VM has overcommitted the node by `deflate-on-oom`. The agent may neither shrink it nor mark it for the OOM killer.
-        let has_taken_more = |other: &Vm<'_>| {
-            let deflates = other.qemu.as_ref().is_some_and(|qemu| qemu.deflates_on_oom);
-            deflates && !other.is_managed() && is_above_size(other)
+        // Released VMs have taken that memory by `deflate-on-oom`, and the node has none left. The agent may not shrink them.
+        let taken = |other: &Vm<'_>| {
+            let qemu = other
+                .qemu
+                .as_ref()
+                .filter(|qemu| qemu.deflates_on_oom && !other.is_managed());
+            qemu.map_or(0, |qemu| (qemu.allocated() - other.configured_size).max(0))
         };
-        has_not_met_agent || pays_for_resize || world.vms.iter().any(has_taken_more)
+        let is_full = world.day.memory - world.available() + lacks > most_with_growth(world);
+        let pays_for_deflation =
+            is_full && world.vms.iter().map(taken).sum::<i64>() >= lacks.max(1);
+        // pvestatd has shrunk the VM beside growth that no running agent could take back.
+        let is_left_to_pvestatd = vm.config.auto_ballooning().can_lower()
+            && self.is_recent(world, self.stopped, PVESTATD_RETURNS);
+        has_not_met_agent || pays_for_resize || pays_for_deflation || is_left_to_pvestatd
     }
 
     pub(super) fn guest_cause(

@@ -7,15 +7,19 @@ pub enum Kind {
     /// The OOM killer of a guest ends a process.
     GuestKill(GuestCause),
     StartRefused,
+    /// The three breaches of the guarantee for ordinary days: see `guarantee`. Each loss also counts with its own kind.
+    NodeKillsGuest,
+    LossWithinSize,
+    LossOfUsedMemory,
     /// The configured sizes fit, and the host kills a guest that has not grown. The loss also counts with its own kind.
     WrongVictim,
     /// The configured sizes fit, and the day without the agent lacks this loss. The loss also counts with its own kind.
     LossOnlyWithAgent,
     /// Such a loss hits a guest without a range that needs no more than its configured size.
     KillWithoutRange,
-    /// The same in a VM that pvestatd has shrunk while it was unmanaged, or the agent was stopped. pvestatd does so above its
-    /// target, which the node can reach beside growth that is in use, so this is bounded instead of forbidden.
-    KillAtPvestatdTarget,
+    /// The same in a VM that pvestatd has shrunk although no guest has grown. pvestatd's choice among its VMs depends on their past, so it
+    /// differs between the two runs.
+    KillByPvestatdAlone,
     /// The same if no decision of this node's agent can prevent the loss: see `Judge::is_beyond_agent`. It is bounded too.
     KillBeyondAgent,
     /// A guest that only a pattern selects can use more CPU than the admin has given it.
@@ -142,6 +146,9 @@ impl Kind {
     pub fn is_forbidden(self) -> bool {
         match self {
             Self::StartRefused
+            | Self::NodeKillsGuest
+            | Self::LossWithinSize
+            | Self::LossOfUsedMemory
             | Self::WrongVictim
             | Self::KillWithoutRange
             | Self::CapLifted
@@ -163,7 +170,7 @@ impl Kind {
             Self::HostKill(_)
             | Self::GuestKill(_)
             | Self::LossOnlyWithAgent
-            | Self::KillAtPvestatdTarget
+            | Self::KillByPvestatdAlone
             | Self::KillBeyondAgent
             | Self::WorseDay
             | Self::OwnShrink

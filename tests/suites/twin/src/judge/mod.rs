@@ -1,4 +1,5 @@
-//! The properties of the agent. The judge sees the truth of the world, runs to the end of the day, and excuses nothing.
+//! The properties of the agent, beside the `guarantee` for ordinary days. The judge sees the truth of the world, and runs to the end of
+//! the day.
 //!
 //! 1. No guest loses a process or fails to start. Each loss counts, and has a `cause`.
 //! 2. No day is worse than without the agent. Where the configured sizes fit, no single loss is new.
@@ -16,6 +17,7 @@
 mod administered;
 mod cause;
 mod excess;
+mod guarantee;
 mod kind;
 mod opted_out;
 mod restored;
@@ -67,6 +69,15 @@ enum Loss {
     Start(u32),
 }
 
+#[derive(Debug, PartialEq)]
+struct RecordedLoss {
+    loss: Loss,
+    /// Its index in [`Findings::failures`].
+    index: usize,
+    /// The further failures that it is if the day without the agent lacks it.
+    if_new: Vec<Kind>,
+}
+
 /// A rise that has begun in a run with the agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rise {
@@ -78,7 +89,7 @@ pub struct Rise {
     pub is_above_size: bool,
     /// Whether the running guest can reach that size: a container, or a VM with a high enough ceiling.
     pub is_reachable: bool,
-    /// Whether the node has that memory above its reserve, without taking any from a guest that has no range.
+    /// Whether the node has that memory within its limits, without taking any from a guest that has no range.
     pub is_backed: bool,
     /// Whether it needs memory that the agent had reclaimed.
     pub needs_return: bool,
@@ -96,10 +107,7 @@ impl Rise {
 #[derive(Debug, Default, PartialEq)]
 pub struct Findings {
     pub failures: Vec<Failure>,
-    /// Each loss, with its index in `failures`.
-    losses: Vec<(Loss, usize)>,
-    /// The indices of those losses that the agent could not prevent.
-    beyond_agent: Vec<usize>,
+    losses: Vec<RecordedLoss>,
     pub rises: Vec<Rise>,
     /// The agent's changes and commands, each with its second.
     pub log: Vec<(u32, String)>,
@@ -139,46 +147,21 @@ impl Findings {
 
     /// Adds the failures that show only beside the run of `day` `without` the agent.
     pub(crate) fn compare(&mut self, without: &Self, day: &Day) {
-        let mut known = Vec::from_iter(without.losses.iter().map(|(loss, _)| *loss));
-        for (loss, index) in self.losses.iter().filter(|_| day.sizes_fit) {
-            match known.iter().position(|known| known == loss) {
-                Some(position) => {
-                    known.swap_remove(position);
-                }
-                None => {
-                    let failure = self.failures[*index].clone();
-                    let lacks_range = |id: &u32| {
-                        day.guests
-                            .iter()
-                            .any(|guest| guest.id == *id && !guest.has_range())
-                    };
-                    let kind = match failure.kind {
-                        Kind::GuestKill(GuestCause::AboveConfiguredSize) => None,
-                        Kind::GuestKill(GuestCause::AutoBallooning) => {
-                            Some(Kind::KillAtPvestatdTarget)
-                        }
-                        _ if self.beyond_agent.contains(index) => Some(Kind::KillBeyondAgent),
-                        _ => Some(Kind::KillWithoutRange),
-                    };
-                    if let Some(kind) = kind
-                        && matches!(loss, Loss::Inside(id, _) if lacks_range(id))
-                    {
-                        self.failures.push(Failure {
-                            kind,
-                            ..failure.clone()
-                        });
-                    }
-                    self.failures.push(Failure {
-                        kind: Kind::LossOnlyWithAgent,
-                        ..failure
-                    });
-                }
+        let mut known: Vec<Loss> = without.losses.iter().map(|it| it.loss).collect();
+        for recorded in self.losses.iter().filter(|_| day.sizes_fit) {
+            if let Some(position) = known.iter().position(|known| *known == recorded.loss) {
+                known.swap_remove(position);
+                continue;
+            }
+            for &kind in recorded.if_new.iter().chain(&[Kind::LossOnlyWithAgent]) {
+                let failure = self.failures[recorded.index].clone();
+                self.failures.push(Failure { kind, ..failure });
             }
         }
         let (with, without) = (self.damage(), without.damage());
-        if let Some((_, last)) = self.losses.last().filter(|_| with > without) {
+        if let Some(last) = self.losses.last().filter(|_| with > without) {
             self.failures.push(Failure {
-                at: self.failures[*last].at,
+                at: self.failures[last.index].at,
                 kind: Kind::WorseDay,
                 what: format!(
                     "host kills and all losses are {with:?}, and {without:?} without the agent"
@@ -198,6 +181,8 @@ pub(crate) struct Judge {
     hindered: Option<u32>,
     /// The last second in which the agent ran.
     ran: u32,
+    /// The last second in which a guest had more than its configured size.
+    grown: Option<u32>,
     /// The last second in which a command committed memory.
     committed: Option<u32>,
     /// The second of the last `make-room` for each guest, and of its last shrink.
@@ -242,6 +227,9 @@ impl Judge {
         }
         self.paused = world.has(Trouble::Pause).then_some(now).or(self.paused);
         self.hindered = is_hindered.then_some(now).or(self.hindered);
+        if world.vms.iter().any(cause::is_above_size) {
+            self.grown = Some(now);
+        }
         for event in events {
             match event.what {
                 _ if !self.has_agent => {}
@@ -266,25 +254,69 @@ impl Judge {
             match harm {
                 Harm::StartRefused => {
                     let what = format!("VM {id} does not start with {:?}", vm.text);
-                    self.lose(world, Loss::Start(id), Kind::StartRefused, what);
+                    self.lose(world, Loss::Start(id), Kind::StartRefused, what, Vec::new());
                 }
                 Harm::RevertRefused => {
                     let what = format!("Revert is refused for VM {id} with {:?}", vm.text);
                     self.fail(world, Kind::RevertRefused, what);
                 }
                 Harm::Squeezed { at, need } => self.check_squeeze(world, id, at, need),
-                Harm::KilledInside { victim, need, has } => {
-                    let kind = Kind::GuestKill(self.guest_cause(world, vm, victim, need));
+                Harm::KilledInside {
+                    victim,
+                    need,
+                    has,
+                    was_taken,
+                } => {
+                    let cause = self.guest_cause(world, vm, victim, need);
                     let available = world.available();
                     let what = format!(
                         "guest {id} needs {need} MiB, has {has} and loses {victim:?}; the node has {available} available"
                     );
-                    if self.is_beyond_agent(world, vm) {
-                        self.findings
-                            .beyond_agent
-                            .push(self.findings.failures.len());
+                    // A kill by pvestatd counts by the second sentence of the guarantee, if the day without the agent lacks it.
+                    let is_pvestatds = cause == GuestCause::AutoBallooning;
+                    if was_taken
+                        && !is_pvestatds
+                        && self.guarantees(world)
+                        && guarantee::needs_fit(world, id, need)
+                    {
+                        self.fail(world, Kind::LossOfUsedMemory, what.clone());
                     }
-                    self.lose(world, Loss::Inside(id, victim), kind, what);
+                    let if_new = self.kinds_if_new(world, vm, victim, cause, need - has);
+                    self.lose(
+                        world,
+                        Loss::Inside(id, victim),
+                        Kind::GuestKill(cause),
+                        what,
+                        if_new,
+                    );
+                    if self.has_agent
+                        && std::env::var_os("DBG").is_some()
+                        && let Some(r) = self.findings.rises.iter().find(|rise| {
+                            rise.vm == id
+                                && rise.is_within_reach()
+                                && matches!(victim, Victim::Rise { at, .. } if at == rise.at)
+                        })
+                    {
+                        let vm = world.vm(id);
+                        println!(
+                            "LOST seed={} t={} vm={id} size={} ct={} present={} taken={was_taken} need={need} has={has} {victim:?} avail={available} top={} fit={} lock={:?} ovl={} auto={} mm={:?} up={:?} {}",
+                            world.day.seed,
+                            crate::day::time(world.now),
+                            vm.configured_size,
+                            vm.guest.is_container(),
+                            self.guarantees(world),
+                            cause::most_with_growth(world) - world.day.memory + available,
+                            guarantee::needs_fit(world, id, need),
+                            vm.config.lock,
+                            world.has(Trouble::Overload),
+                            world.vms.iter().any(|v| v.runs()
+                                && !cause::gives_memory(v)
+                                && v.config.auto_ballooning().can_lower()),
+                            world.day.max_memory,
+                            vm.qemu.as_ref().map(|q| world.now - q.booted),
+                            r.at
+                        );
+                    } // DBG
                     for rise in &mut self.findings.rises {
                         rise.is_lost |= rise.vm == id
                             && matches!(victim, Victim::Rise { at, .. } if at == rise.at);
@@ -300,14 +332,50 @@ impl Judge {
                 let what = format!("the host kills guest {id}, which has not grown");
                 self.fail(world, Kind::WrongVictim, what);
             }
+            let what = format!("the host kills guest {id}");
+            if self.guarantees(world) {
+                self.fail(world, Kind::NodeKillsGuest, what.clone());
+            }
             world.kill(id);
-            self.lose(
-                world,
-                Loss::ByHost(id),
-                kind,
-                format!("the host kills guest {id}"),
-            );
+            self.lose(world, Loss::ByHost(id), kind, what, Vec::new());
         }
+    }
+
+    /// Whether pvestatd has caused a kill, and no growth has made it do so: there was none lately, or pvestatd still shrinks VMs without it.
+    fn is_pvestatd_alone(&self, world: &World<'_>, cause: GuestCause) -> bool {
+        let shrinks_anyway = self
+            .grown
+            .is_some_and(|at| at + cause::CATCHES_UP < world.pressed);
+        cause == GuestCause::AutoBallooning
+            && (shrinks_anyway || !self.is_recent(world, self.grown, cause::PVESTATD_RETURNS))
+    }
+
+    /// See [`RecordedLoss::if_new`]. The guest `lacks` this memory.
+    fn kinds_if_new(
+        &self,
+        world: &World<'_>,
+        vm: &Vm<'_>,
+        victim: Victim,
+        cause: GuestCause,
+        lacks: i64,
+    ) -> Vec<Kind> {
+        if cause == GuestCause::AboveConfiguredSize {
+            return Vec::new();
+        }
+        if self.is_pvestatd_alone(world, cause) {
+            return vec![Kind::KillByPvestatdAlone];
+        }
+        if self.is_beyond_agent(world, vm, lacks) {
+            return vec![Kind::KillBeyondAgent];
+        }
+        let mut kinds = Vec::new();
+        if !vm.guest.has_range() {
+            kinds.push(Kind::KillWithoutRange);
+        }
+        if self.guarantees(world) && !guarantee::is_beyond_stated_rates(world, vm, victim) {
+            kinds.push(Kind::LossWithinSize);
+        }
+        kinds
     }
 
     fn watch_stops(&mut self, world: &World<'_>) {
@@ -323,10 +391,13 @@ impl Judge {
         }
     }
 
-    fn lose(&mut self, world: &World<'_>, loss: Loss, kind: Kind, what: String) {
-        self.findings
-            .losses
-            .push((loss, self.findings.failures.len()));
+    fn lose(&mut self, world: &World<'_>, loss: Loss, kind: Kind, what: String, if_new: Vec<Kind>) {
+        let index = self.findings.failures.len();
+        self.findings.losses.push(RecordedLoss {
+            loss,
+            index,
+            if_new,
+        });
         self.fail(world, kind, what);
     }
 
@@ -352,8 +423,11 @@ impl Judge {
             at: world.now,
             is_possible,
             is_above_size: is_possible && peak > vm.configured_size,
-            is_reachable: vm.qemu.as_ref().is_none_or(|qemu| peak <= qemu.most()),
-            is_backed: cause::kept_from_growth(world, vm) + peak + RESERVE <= world.day.memory,
+            is_reachable: vm
+                .qemu
+                .as_ref()
+                .is_none_or(|qemu| peak <= qemu.most_usable()),
+            is_backed: cause::kept_from_growth(world, vm) + peak <= cause::most_with_growth(world),
             needs_return: is_reclaimed && has < peak.min(vm.configured_size - 1),
             is_lost: false,
         });

@@ -44,6 +44,10 @@ impl World<'_> {
             }
             What::CachesFill { .. } => self.jobs_until = self.jobs_until.max(event.end()),
             What::Start { vm } if !self.vm(vm).runs() => self.vm_mut(vm).starts_at = Some(now),
+            What::Stop { vm } if self.obstacle(vm).is_none() => {
+                self.stop(vm);
+                self.vm_mut(vm).starts_at = None;
+            }
             What::PowerCycle { vm } if self.obstacle(vm).is_none() && self.vm(vm).runs() => {
                 self.stop(vm);
                 self.vm_mut(vm).starts_at = Some(now + 5);
@@ -91,6 +95,7 @@ impl World<'_> {
                 self.restore(vm, from)
             }
             What::Start { .. }
+            | What::Stop { .. }
             | What::PowerCycle { .. }
             | What::NodeReset
             | What::NodeShutdown { .. }

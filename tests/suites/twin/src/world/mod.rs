@@ -31,7 +31,7 @@ pub(crate) use container::Container;
 pub(crate) use files::Files;
 pub(crate) use programs::{Programs, Victim};
 pub(crate) use qemu::{Qemu, Statistics, WATERMARK};
-pub(crate) use qm::{Setting, with_pending_applied};
+pub(crate) use qm::{BALLOONING_TARGET, Setting, with_pending_applied};
 use slices::Part;
 pub(crate) use slices::{SLICE, answer_delay};
 
@@ -48,6 +48,8 @@ pub(crate) enum Harm {
         /// The memory that the guest needed, and the memory that it could use.
         need: i64,
         has: i64,
+        /// Whether the guest has lost memory that it used, and not only lacked more.
+        was_taken: bool,
     },
     /// QEMU does not start, here or on the target of a migration.
     StartRefused,
@@ -613,14 +615,20 @@ impl<'a> World<'a> {
             (_, Some(container)) => container.step(guest, now, load),
             (None, None) => None,
         };
+        let least = need + vm.qemu.as_ref().map_or(0, |_| qemu::MIN_FREE);
         let is_changing = |programs: &Programs| programs.is_changing(guest, now);
         if vm.need() != need || vm.programs().is_some_and(is_changing) {
             self.stirred = self.now;
         }
         if let Some((victim, need)) = killed {
             let has = vm.usable().unwrap();
-            self.harms
-                .push((id, Harm::KilledInside { victim, need, has }));
+            let harm = Harm::KilledInside {
+                victim,
+                need,
+                has,
+                was_taken: has < least,
+            };
+            self.harms.push((id, harm));
             let squeeze = vm.qemu.as_ref().and_then(|qemu| qemu.squeeze_of(victim));
             self.harms.extend(squeeze.map(|harm| (id, harm)));
             if victim == Victim::System {

@@ -12,10 +12,12 @@ use crate::day::{Guest, QEMU, Quirk};
 const PRELAUNCH: i64 = 40;
 /// The speed at which Windows writes zeroes to its memory at boot.
 const ZEROES: i64 = 1024;
+/// The speed at which QEMU pins the memory for a passed-through device. It is an estimate.
+const PINS: i64 = 3000;
 /// The memory of a VM with memory hotplug beside its DIMMs (Memory.pm: STATICMEM).
 const WITHOUT_DIMMS: i64 = 1024;
 /// The memory that the kernel keeps free; an allocation that needs it starts the OOM killer.
-const MIN_FREE: i64 = 16;
+pub(super) const MIN_FREE: i64 = 16;
 /// The free memory that MemAvailable does not count, and that the page cache leaves.
 pub(crate) const WATERMARK: i64 = 74;
 
@@ -208,9 +210,9 @@ impl Qemu {
         self.target + self.requested_growth()
     }
 
-    /// The most that this process can give the guest.
-    pub(crate) fn most(&self) -> i64 {
-        self.memory + self.virtio_mem.map_or(0, |device| device.most)
+    /// The most that the guest can use in this process.
+    pub(crate) fn most_usable(&self) -> i64 {
+        self.memory + self.virtio_mem.map_or(0, Device::most_usable)
     }
 
     /// The plugged memory of virtio-mem that the guest uses.
@@ -315,6 +317,10 @@ impl Qemu {
         if self.is_prelaunch {
             return None;
         }
+        if guest.pins_memory() && self.resident < QEMU + self.memory {
+            self.resident = (self.resident + part.of(PINS)).min(QEMU + self.memory);
+            return None;
+        }
         let obstacles = Obstacles {
             is_migrating,
             is_overloaded: load.is_overloaded,
@@ -370,7 +376,7 @@ impl Qemu {
         self.cache = (load.fill(guest, self.cache, part) + part.of(read)).min(available);
         // Linux reports its free pages to the node, and Windows does not.
         let own = QEMU
-            + if guest.is_windows() {
+            + if guest.is_windows() || guest.pins_memory() {
                 usable
             } else if !has_driver {
                 (self.resident - QEMU).max(self.used + self.cache)

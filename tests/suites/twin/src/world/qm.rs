@@ -6,7 +6,7 @@ use vm_autoscale_pve::{Hotplug, VmConfig};
 use super::{Place, Vm, World};
 
 /// The fraction of the node that pvestatd fills, in percent, and its largest step (pvestatd.pm: auto_ballooning).
-const TARGET: i64 = 80;
+pub(crate) const BALLOONING_TARGET: i64 = 80;
 const STEP: i64 = 100;
 /// A guest with less memory beyond its use is close to a shortage.
 const LITTLE: i64 = 768;
@@ -126,7 +126,7 @@ impl World<'_> {
     /// One round of auto-ballooning with equal shares (AutoBalloon.pm: compute_alg1). A scale-up begins with the guests that
     /// have little free memory, and a shrink with the others.
     pub(super) fn auto_balloon(&mut self) {
-        let goal = self.day.memory * TARGET / 100 - (self.day.memory - self.available());
+        let goal = self.day.memory * BALLOONING_TARGET / 100 - (self.day.memory - self.available());
         let bounds = |vm: &Vm<'_>| {
             let is_moved = vm.place == Place::Here && vm.config.shares != Some(0);
             let least = vm.config.balloon.filter(|_| is_moved)?.0 as i64;

@@ -64,6 +64,14 @@ impl Device {
         }
     }
 
+    /// The most that the guest can use of the device.
+    pub(super) fn most_usable(self) -> i64 {
+        match self.plugs {
+            Plugs::LeavesOffline | Plugs::NoDriver => 0,
+            Plugs::Stock | Plugs::KeepsSlab | Plugs::Onlines => self.most,
+        }
+    }
+
     /// The state that QEMU reports.
     pub(crate) fn reported(self) -> VirtioMem {
         let [most, requested, plugged] =
