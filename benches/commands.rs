@@ -13,6 +13,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
+use nix::time::clock_getcpuclockid;
+use nix::unistd::Pid;
 use vm_autoscale_support::{Node, Vm, eventually_within, pause, programs};
 
 const FILE: &str = "\
@@ -113,17 +116,33 @@ fn main() {
 }
 
 fn time_command(node: &Node, agent: &Path, words: &str) {
-    let mut command = Command::new("timeout");
-    command.arg(LIMIT.as_secs().to_string()).arg(agent);
+    let mut command = Command::new(agent);
     command
         .arg("--root")
         .arg(node.root())
         .args(words.split(' '));
     let began = Instant::now();
-    let status = command.stdout(Stdio::null()).status().unwrap();
+    let mut child = command.stdout(Stdio::null()).spawn().unwrap();
+    let pid = Pid::from_raw(child.id() as i32);
+    let ended = || {
+        waitid(
+            Id::Pid(pid),
+            WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT | WaitPidFlag::WNOHANG,
+        )
+        .unwrap()
+    };
+    while ended() == WaitStatus::StillAlive {
+        if began.elapsed() > LIMIT {
+            child.kill().unwrap();
+        }
+        pause(Duration::from_millis(2));
+    }
+    let took = began.elapsed().as_secs_f64();
+    // The clock of a process stays readable until it is reaped, and leaves out the simulator's `qm` and `pvesh`.
+    let own = Duration::from(clock_getcpuclockid(pid).unwrap().now().unwrap()).as_secs_f64();
     println!(
-        "{:7.2} s  {words} ({status})",
-        began.elapsed().as_secs_f64()
+        "{took:7.2} s, {own:6.3} s of its own CPU time  {words} ({})",
+        child.wait().unwrap()
     );
 }
 

@@ -1,16 +1,15 @@
 //! The programs that survive their rise on a simulated node.
 
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use vm_autoscale_support::scenario::{Curve, Ramp};
 use vm_autoscale_support::{Daemon, Node, QUICK, Vm, eventually_within, pause};
 
-use crate::{LIMIT, growing};
+use crate::{Guests, LIMIT, fill, for_each, growing};
 
 /// The interval of the simulated node, which limits how soon its files show the time of a vCPU.
-const UPDATE_MS: u64 = 25;
+pub(super) const UPDATE_MS: u64 = 25;
 
 /// Equal VMs with full page caches.
 #[derive(Debug, Clone, Copy)]
@@ -49,11 +48,7 @@ pub(super) fn run(agents: &[PathBuf]) {
     ];
     println!("survivors with {agents:?}");
     for trial in trials {
-        let survivors = thread::scope(|scope| {
-            let start = |agent| scope.spawn(move || trial.survivors(agent));
-            let runs = Vec::from_iter(agents.iter().map(|agent| start(agent)));
-            Vec::from_iter(runs.into_iter().map(|run| run.join().unwrap()))
-        });
+        let survivors = for_each(agents, |agent| trial.survivors(agent));
         println!("{survivors:?} of {trial:?}");
     }
 }
@@ -87,13 +82,12 @@ impl Trial {
 
     /// VMs that can grow, and have come to rest at `full` percent.
     fn filled(self, agent: &Path, full: u32) -> (Node, Daemon) {
-        let node = growing(agent, 101..101 + self.vms, self.mib, UPDATE_MS);
-        for (id, vm) in node.truth().vms {
-            let stays_available = self.mib as f64 * f64::from(100 - full) / 100.0;
-            let to = vm.memory_used_mib + vm.available_mib - stays_available;
-            node.set_load(id, |load| load.memory_mib = Curve::Constant(to));
-        }
-        pause(Duration::from_secs(3));
+        let guests = Guests {
+            mib: self.mib,
+            ..Guests::of_4_gib(self.vms, 2)
+        };
+        let node = growing(agent, guests, UPDATE_MS);
+        fill(&node, 101..101 + self.vms, full);
         let daemon = node.daemon_of(agent);
         pause(Duration::from_secs(20));
         assert!(node.truth().vms.values().all(|vm| vm.plugged_mib == 0));

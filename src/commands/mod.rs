@@ -145,6 +145,8 @@ pub(crate) trait Daemon: 'static {
     fn guests(&self) -> &Observer;
     /// Drops the readings of a guest whose options were set.
     fn drop_readings(&mut self, vm: VmId);
+    /// See [`Observer::stir`].
+    fn stir(&mut self, vm: VmId);
     /// Deletes the learned state of `vm`, so that the guest is watched first after another opt-in.
     fn delete_learned(&mut self, vm: VmId);
     /// Starts the changes of one guest. The daemon calls [`change_ended`] for each.

@@ -127,7 +127,10 @@ impl Queue {
                 self.running_tasks -= 1;
                 step
             }
-            Some(vms) = released => Box::new(|daemon: &mut dyn Daemon| corrections::check(daemon, vms)),
+            Some(vms) = released => Box::new(|daemon: &mut dyn Daemon| {
+                vms.iter().for_each(|vm| daemon.stir(*vm));
+                corrections::check(daemon, vms);
+            }),
             Some(request) = request => Box::new(|daemon: &mut dyn Daemon| super::start(daemon, request)),
         }
     }

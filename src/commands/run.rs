@@ -5,16 +5,15 @@ use std::sync::Arc;
 use super::account::Commitment;
 use super::{Context, next_start};
 use vm_autoscale_api::{ApiProblem, ProblemCode};
-use vm_autoscale_cluster::{Denied, Mounted, OwnedConfig, may_fail_over};
+use vm_autoscale_cluster::{Denied, Mounted, OwnedConfig};
 use vm_autoscale_host::pools;
 use vm_autoscale_model::{
     MemoryAccount, Mib, NodeName, OutcomeCause, Settings, VmId, has_excluding_tag,
 };
-use vm_autoscale_observe::{ContainerReadings, VmReadings, start_nodes};
+use vm_autoscale_observe::{ContainerReadings, VmReadings};
 use vm_autoscale_plans::{
     Assessment, CommandReadings, GuestCommand, Inputs, Needed, Plan, PrepareOrder, Refusal, Step,
 };
-use vm_autoscale_pve::Datacenter;
 use vm_autoscale_report::tagged_sizes;
 
 /// Runs `command` for `vm` to its end. The command then has its answer, and after an error what it has done so far.
@@ -142,14 +141,15 @@ fn read_inputs<T>(
         why => why.into(),
     })?;
     let tagged = has_excluding_tag(&guest.config.tags).then_some(vm);
-    let datacenter = Datacenter::read_for(layout, &settings.select)
+    let datacenter = files
+        .datacenter(&settings.select)
         .map(|it| it.with_sizes(tagged_sizes(layout, tagged.as_slice())));
     let result = work(&Inputs {
         files,
         guest: &guest,
         settings,
-        datacenter: datacenter.map_err(|why| why.to_string()),
-        places: start_nodes(layout, may_fail_over(files, vm)),
+        datacenter,
+        places: files.start_nodes(node, vm),
         readings,
     });
     Ok((guest, result))

@@ -46,6 +46,10 @@ impl Daemon for Agent {
         self.inputs.observer.changed(vm);
     }
 
+    fn stir(&mut self, vm: VmId) {
+        self.inputs.observer.stir(vm);
+    }
+
     fn delete_learned(&mut self, vm: VmId) {
         self.learning.delete(vm);
     }

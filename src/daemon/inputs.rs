@@ -16,10 +16,11 @@ use super::spent::{self, LedgerSums, RemoteBudgetUse, read_ledger};
 use super::startup::from_disk;
 use crate::commands::{Activity, Users};
 use vm_autoscale_cluster::{AgentReport, GuestSpent, View};
-use vm_autoscale_decide as decide;
 use vm_autoscale_history::Recorder;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{ClusterFindings, Problem, Selector, Settings, UnresponsiveParts, VmId};
+use vm_autoscale_model::{
+    ClusterFindings, MemoryNeed, Problem, Selector, Settings, UnresponsiveParts, VmId,
+};
 use vm_autoscale_observe::{Observer, Readings};
 use vm_autoscale_record::State;
 use vm_autoscale_report::tagged_sizes;
@@ -90,7 +91,7 @@ impl Inputs {
     pub(super) async fn sample(&mut self) -> bool {
         self.sample_counters().await;
         let needs = self.observer.tight_memory().await;
-        needs.iter().any(decide::is_tight) || self.observer.has_container_under_pressure()
+        needs.iter().any(MemoryNeed::is_tight) || self.observer.has_container_under_pressure()
     }
 
     /// See [`Observer::until_visit`].

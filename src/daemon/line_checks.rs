@@ -19,7 +19,8 @@ pub(super) struct LineChecks {
 }
 
 impl LineChecks {
-    /// Starts the check of the next guest that can grow and whose file has changed.
+    /// Starts the check of the next guest that can grow and whose file has changed. Changes go first, because each check takes a
+    /// second of CPU time.
     pub(super) fn follow(
         &mut self,
         plan: &Plan,
@@ -29,7 +30,7 @@ impl LineChecks {
     ) {
         self.running.take_result();
         self.checked.retain(|_, config| config.strong_count() > 0);
-        if !self.running.is_idle() {
+        if !self.running.is_idle() || !plan.changes.is_empty() {
             return;
         }
         let growing = plan.verdicts.iter().filter(|verdict| can_grow(verdict));

@@ -9,14 +9,14 @@ use super::{Gain, Scaling, saved_state};
 use crate::commands::account_without_daemon;
 use crate::commands::assess;
 use std::sync::OnceLock;
-use vm_autoscale_cluster::{self as cluster, Aftermath, GuestState, Mounted, OwnedConfig};
+use vm_autoscale_cluster::{Aftermath, GuestState, Mounted, OwnedConfig};
 use vm_autoscale_host::NodeMemory;
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::{
-    CacheObstacle, Finding, GuestAgentUse, GuestKind, Hindrance, MemoryAccount, NodeName, Resource,
-    ScalingRange, Selection, Settings, Start, Subject, VmId, VmName, VmSettings,
+    CacheObstacle, Finding, GuestAgentUse, GuestKind, Hindrance, MemoryAccount, Mib, NodeName,
+    Resource, ScalingRange, Selection, Settings, Start, Subject, VmId, VmName, VmSettings,
 };
-use vm_autoscale_observe::{Inspection, inspect_as_configured};
+use vm_autoscale_observe::{Inspection, inspect};
 use vm_autoscale_preparation::Conflict;
 use vm_autoscale_pve::{Datacenter, StartNode, VmConfig, VmList, pmxcfs};
 use vm_autoscale_record::{State, VmState};
@@ -161,6 +161,8 @@ pub(super) struct Examination<'a> {
     datacenter: &'a Datacenter,
     state: Option<&'a State>,
     files: Mounted,
+    here: StartNode,
+    node_memory: Option<Mib>,
     /// The first guest that needs the account of the node reads it.
     account: OnceLock<Result<MemoryAccount, String>>,
 }
@@ -181,6 +183,10 @@ impl<'a> Examination<'a> {
             datacenter,
             state,
             files,
+            here: StartNode::read(layout),
+            node_memory: NodeMemory::read(&layout.proc())
+                .ok()
+                .map(|memory| memory.total),
             account: OnceLock::new(),
         }
     }
@@ -195,6 +201,8 @@ impl<'a> Examination<'a> {
             state,
             ref files,
             ref account,
+            here,
+            node_memory,
         } = *self;
         let fallback = VmSettings::default();
         let of_guest = |text: String| Finding::new(Subject::guest(vm), text);
@@ -226,20 +234,18 @@ impl<'a> Examination<'a> {
                 .for_guest(&base)
                 .into_owned(),
             configured,
-            node_memory: NodeMemory::read(&layout.proc())
-                .ok()
-                .map(|memory| memory.total),
+            node_memory,
         };
 
         // A failed inspection is a finding about this VM and does not end the command.
-        let fails_over = cluster::may_fail_over(files, vm);
-        let inspection = inspect_as_configured(
+        let places = files.start_nodes(node, vm);
+        let inspection = inspect(
             layout,
             node,
             vm,
             &scaling.settings,
             Some(configured),
-            fails_over,
+            places,
         );
         let mut found = match inspection.await {
             Ok(found) => found,
@@ -292,8 +298,8 @@ impl<'a> Examination<'a> {
         };
         // The checks of the node report a record that cannot be used.
         if !reports_next_start(state, vm)
-            && let Ok(mut next) = Aftermath::read(files, node, StartNode::read(layout), vm, guest)
-                .map(|it| it.next_start)
+            && let Ok(mut next) =
+                Aftermath::read(files, node, here, vm, guest).map(|it| it.next_start)
         {
             // The advice has its own sentence about a VM that does not start.
             next.conflicts.retain(|it| {

@@ -125,11 +125,20 @@ pub(crate) async fn measure(layout: &Layout, node: &NodeName, vms: &[VmId]) -> N
     let guests = pvesh.cluster_resources().await.unwrap_or_default();
     let running = guests.iter().filter(|guest| guest.status == "running");
     let running = BTreeMap::from_iter(running.map(|guest| (guest.vmid, guest)));
+    let places = vm_autoscale_pve::StartNodes::read(layout, false);
     let measure = async |vm: VmId| {
         let cores = running.get(&vm).and_then(|guest| guest.cpu_used());
         let cores = cores.map(Cores::from_f64).map(Amount::Cpu);
         // Proxmox VE lists a VM as running only some seconds after its start, so its memory is read in any case.
-        let found = inspect(layout, node, vm, &VmSettings::default(), false).await;
+        let found = inspect(
+            layout,
+            node,
+            vm,
+            &VmSettings::default(),
+            None,
+            places.clone(),
+        )
+        .await;
         let memory = found.and_then(|found| found.need).ok().map(Amount::Memory);
         (vm, cores.into_iter().chain(memory).collect())
     };

@@ -80,11 +80,6 @@ impl HaStatus {
     }
 }
 
-/// Whether high availability can start `vm` on another node. True if this is unknown.
-pub fn may_fail_over(files: &impl SharedFiles, vm: VmId) -> bool {
-    HaStatus::read(files).map_or(true, |ha| ha.manages(vm))
-}
-
 /// The guests with an HA section whose state is not `ignored` (pve-ha-manager: Config.pm: vm_is_ha_managed).
 fn managed(text: &str) -> BTreeSet<VmId> {
     let mut managed = BTreeSet::new();

@@ -45,7 +45,7 @@ pub use copies::{CloneOrigin, Sources};
 pub use edits::Edit;
 pub use facts::{FactsError, LastChange, VmFacts};
 pub use files::{CONFIG, FilesError, SharedFiles, config_path, facts_path, report_path};
-pub use ha::{HaStatus, may_fail_over};
+pub use ha::HaStatus;
 pub use lock::Lock;
 pub use member::Member;
 pub use migration::migrate_guests;
@@ -61,9 +61,7 @@ pub use release_requests::{
     ReleaseRequest, end_release, is_outdated, note_managed, request_release, requested_releases,
 };
 pub use released::{mark_released, released_path};
-pub use report::{
-    AgentReport, GuestSpent, Load, LoadSum, ReportedProblem, digest, virtio_mem_support,
-};
+pub use report::{AgentReport, GuestSpent, Load, LoadSum, ReportedProblem, digest};
 pub use round::{AppliedChange, Arrival, Round, View};
 pub use selections::SelectionDifferences;
 pub use settings::{

@@ -12,24 +12,34 @@ use nix::sys::stat::{UtimensatFlags, utimensat};
 use nix::sys::time::TimeSpec;
 
 use super::files::{FilesError, SharedFiles, VMS};
+use super::ha::HaStatus;
+use super::report::virtio_mem_support;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_model::{VmId, lock};
-use vm_autoscale_pve::{PmxcfsError, pmxcfs};
+use vm_autoscale_model::{NodeName, Select, VmId, lock};
+use vm_autoscale_pve::{Datacenter, PmxcfsError, StartNodes, pmxcfs};
 
 /// /etc/pve under a layout's root.
 #[derive(Debug, Clone)]
 pub struct Mounted {
     layout: Layout,
-    /// See [`Mounted::for_one_pass`]: the guests that have a file in [`VMS`], if that can be listed.
-    listed: Option<Arc<OnceLock<Option<BTreeSet<VmId>>>>>,
+    /// See [`Mounted::for_one_pass`].
+    pass: Option<Arc<Pass>>,
+}
+
+/// What a pass over many guests reads only once. Several of these files list all guests.
+#[derive(Debug, Default)]
+struct Pass {
+    /// The guests that have a file in [`VMS`], if that can be listed.
+    listed: OnceLock<Option<BTreeSet<VmId>>>,
+    ha: OnceLock<Option<HaStatus>>,
+    /// For guests that do not fail over, and for those that do.
+    start_nodes: [OnceLock<Result<StartNodes, String>>; 2],
+    datacenter: OnceLock<Result<Datacenter, String>>,
 }
 
 impl Mounted {
     pub fn new(layout: Layout) -> Self {
-        Self {
-            layout,
-            listed: None,
-        }
+        Self { layout, pass: None }
     }
 
     pub fn layout(&self) -> &Layout {
@@ -42,8 +52,35 @@ impl Mounted {
     pub fn for_one_pass(&self) -> Self {
         Self {
             layout: self.layout.clone(),
-            listed: Some(Arc::default()),
+            pass: Some(Arc::default()),
         }
+    }
+
+    /// The nodes on which the guest `vm` of `node` can start, and what all nodes allow for virtio-mem. Blocks.
+    pub fn start_nodes(&self, node: &NodeName, vm: VmId) -> Result<StartNodes, String> {
+        let pass = self.pass.clone().unwrap_or_default();
+        let ha = pass.ha.get_or_init(|| HaStatus::read(self).ok());
+        let fails_over = ha.as_ref().is_none_or(|ha| ha.manages(vm));
+        let read = || {
+            let mut nodes = StartNodes::read(&self.layout, fails_over)?;
+            let support = virtio_mem_support(self, node, nodes.here.limits.address_bits);
+            nodes.virtio_mem = support.map_err(|why| why.to_string())?;
+            Ok(nodes)
+        };
+        pass.start_nodes[usize::from(fails_over)]
+            .get_or_init(read)
+            .clone()
+    }
+
+    /// See [`Datacenter::read_for`]. Blocks.
+    pub fn datacenter(&self, select: &Select) -> Result<Datacenter, String> {
+        let read = || Datacenter::read_for(&self.layout, select).map_err(|why| why.to_string());
+        self.pass
+            .clone()
+            .unwrap_or_default()
+            .datacenter
+            .get_or_init(read)
+            .clone()
     }
 
     /// Whether `path` is the shared data of a guest that had none in this pass.
@@ -52,7 +89,7 @@ impl Mounted {
         let name = path
             .strip_prefix(VMS)
             .and_then(|rest| rest.strip_prefix('/'));
-        let (Some(listed), Some(vm)) = (&self.listed, name.and_then(guest)) else {
+        let (Some(pass), Some(vm)) = (&self.pass, name.and_then(guest)) else {
             return false;
         };
         let list = || {
@@ -64,7 +101,7 @@ impl Mounted {
                     .collect(),
             )
         };
-        listed
+        pass.listed
             .get_or_init(list)
             .as_ref()
             .is_some_and(|listed| !listed.contains(&vm))

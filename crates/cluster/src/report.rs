@@ -234,7 +234,7 @@ impl AgentReport {
 }
 
 /// What the nodes of the cluster allow for virtio-mem. `node` is this one, and has `address_bits`.
-pub fn virtio_mem_support(
+pub(super) fn virtio_mem_support(
     files: &impl SharedFiles,
     node: &NodeName,
     address_bits: Option<u32>,

@@ -36,12 +36,6 @@ pub fn least_memory(need: Mib) -> Mib {
     need + Mib(need.0 / 10).min(memory_margin(need, need)).max(Mib(64))
 }
 
-/// Whether the agent reads the guest's memory every second, because a shortage is near.
-pub fn is_tight(need: &MemoryNeed) -> bool {
-    let lacks_margin = |available| available < memory_margin(need.need, need.need + available);
-    need.pressure || need.available.is_some_and(lacks_margin)
-}
-
 /// Whether the programs of `vm` lack memory. A container with much available memory waits for its page cache, which is no need.
 pub(super) fn has_pressure(vm: &VmView, need: &MemoryNeed) -> bool {
     let limit = vm.memory.total.get().filter(|_| vm.container.is_some());

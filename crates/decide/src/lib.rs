@@ -32,7 +32,7 @@ mod tuning;
 mod usage;
 
 pub use engine::plan;
-pub use gates::{is_tight, least_memory, memory_margin, oldest_reading};
+pub use gates::{least_memory, memory_margin, oldest_reading};
 pub use learned::{BALLOON_STEP, LEARNED_MAX, Learned, VmLearned};
 pub use node::overcommit::{ENOUGH_SWAP, safe_overcommit};
 

@@ -1,22 +1,22 @@
-//! When the agent fetches fresh statistics from a VM that can get more memory.
+//! When the agent asks QEMU about the memory of a VM.
 //!
 //! A program can use up the available memory of a guest in half a second, and QEMU polls the guest only every two seconds. Fetching
 //! the statistics ten times a second from every VM would cost several cores on a large node. The node's own figures are no
 //! substitute: a rise in a guest with a full page cache changes neither its resident memory nor its page faults.
 //!
-//! But a guest can touch memory only while a vCPU runs. So the time of its vCPUs is the clock of its visits:
+//! But a guest can touch memory only while a vCPU runs. So its readings age by its CPU time:
 //!
 //! ```text
-//!  read the vCPU time ──► enough to use a quarter ──► visit ──► has the need risen? ──► decide at once
-//!          ▲              of the available memory?      │
-//!          └────────────────────────────────────────────┘
+//!  read the CPU time ──► can the guest have used ──► visit ──► has the need risen? ──► decide at once
+//!          ▲             all but a reserve?            │
+//!          └───────────────────────────────────────────┘
 //! ```
 //!
-//! An idle VM gets no such visit, and only the regular queries of [`crate::ticks`]. A VM whose memory moves without much vCPU time, as
-//! in a slow rise or after a change, gets one every second.
+//! Only a VM that can get more memory gets such a visit. It gets one every second while its memory moves, as in a slow rise or after a
+//! change, or while it has little left. A VM that has hardly run is [quiet](Visits::is_quiet), and needs not even the regular queries of
+//! [`crate::ticks`].
 //!
-//! Two caps bound the cost. After a visit, the monitor belongs to Proxmox VE for as long as the visit took, or for a [`BEAT`] if the
-//! guest rises. And the node has a budget of visits, which goes to the guests with the least time left.
+//! Each guest has its own limits. A budget for the node would let VMs that only compute take the visits of one that rises.
 //!
 //! The caller passes the time, as a span since any fixed moment, so the daemon and the twin test follow the same rule.
 
@@ -24,44 +24,53 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::ticks::SHORT_INTERVAL;
-use crate::{Amount, MemoryNeed, Mib, Plan, Snapshot, VirtioMem, VmId, VmView};
+use crate::{
+    Amount, MemoryNeed, Mib, Plan, Power, Snapshot, VirtioMem, VmId, VmView, memory_margin,
+};
 
-/// The MiB that one vCPU is taken to touch in a second, which is about the speed of KVM. A faster program is seen later in its rise.
+/// The MiB that a guest is taken to touch in a second, which is about the speed of one vCPU on KVM. A faster rise is seen later.
 pub const VCPU_TOUCHES: f64 = 2048.0;
-/// A visit is due when the guest can have used this fraction of its available memory. The rest must last for a second visit, the
-/// decision and the plug.
+/// A visit is due when the guest can have used all available memory but this. It must last for the answer, the decision and the plug.
+const RESERVE: Mib = Mib::gib(1);
+/// A guest that has hardly more can use this fraction of it.
 const VISIT_AFTER: f64 = 0.25;
 /// A decision is due when the need has risen since the last one by this fraction of what the guest has left.
 const DECIDE_AFTER: f64 = 0.25;
-/// The need of a guest at rest moves by less than this.
+/// The memory of a guest at rest moves by less than this.
 const NOISE: Mib = Mib(32);
 /// The time for which a guest is visited every second after its memory has moved. The steps of a job can be a few seconds apart.
 const SETTLES: Duration = Duration::from_secs(6);
-/// The least vCPU time between two visits. Answering a visit takes the guest some time, too.
-const LEAST_VCPU_TIME: Duration = Duration::from_millis(20);
-/// The least pause between two visits to a VM. The vCPU times are read at multiples of it, so that all VMs share one wake-up.
+/// The least CPU time between two visits. Answering a visit takes the guest some time, too.
+const LEAST_CPU_TIME: Duration = Duration::from_millis(20);
+/// The least pause between two visits to a VM. The CPU times are read at multiples of it, so that all VMs share one wake-up.
 pub const BEAT: Duration = Duration::from_millis(50);
-/// The visits a second on the whole node. Each costs QEMU and the agent 2 to 3 ms of CPU time.
-const VISITS_A_SECOND: f64 = 30.0;
-/// The visits that a calm node saves up: enough for 30 VMs that rise at once.
-const SAVED_VISITS: f64 = 120.0;
+/// The least interval of the visits to a guest whose memory rests. Each costs QEMU 3 to 5 ms of CPU time.
+const AT_REST_EVERY: Duration = Duration::from_millis(250);
+/// A guest is idle below this fraction of a core.
+pub const IDLE: f64 = 0.05;
+/// The age that the statistics of QEMU's own poll can have.
+const POLL_AGE: Duration = Duration::from_secs(3);
+/// The CPU time for which an idle guest stays quiet. It can touch no more than its margin in it.
+const HARDLY_RUN: Duration = Duration::from_millis(250);
+/// The longest time for which the agent relies on an answer of QEMU.
+pub const ASK_ANYWAY: Duration = Duration::from_secs(60);
 
-/// The VMs that can get more memory, and the node's budget of visits.
+/// The running VMs of the node.
 #[derive(Debug, Clone, Default)]
 pub struct Visits {
     guests: BTreeMap<VmId, Guest>,
-    /// The part of [`SAVED_VISITS`] that is used up, and the time of that figure.
-    spent: f64,
-    spent_at: Duration,
 }
 
 #[derive(Debug, Clone, Default)]
 struct Guest {
-    vcpus: u32,
+    /// Whether the agent would give it more memory for a rise.
+    can_grow: bool,
     /// Windows collects its statistics through WMI, which takes CPU time. It gets one visit a second at most.
     is_windows: bool,
     /// The available memory in the last statistics; `None` while the guest does not report it.
     available: Option<Mib>,
+    /// Whether that is less than its margin.
+    has_little: bool,
     /// The need that the last decision has seen.
     decided_need: Option<Mib>,
     /// The size to which the changes of that decision and of earlier ones lead; zero if its memory is not being changed.
@@ -72,28 +81,38 @@ struct Guest {
     last_need: Option<Mib>,
     last_sizes: (Option<Mib>, Option<VirtioMem>),
     moves_until: Duration,
-    /// The vCPU time at its last reading; `None` if it is unknown.
-    vcpu_time: Option<Duration>,
+    /// The resident memory at its last move, and the last time at which anything else could have changed QEMU's answers.
+    last_resident: Option<Mib>,
+    stirred_at: Duration,
+    /// The CPU time at its last reading; `None` if it is unknown.
+    cpu_time: Option<Duration>,
     read_at: Duration,
-    /// The vCPU time at the start of the last visit; `None` if that visit does not count.
-    visited_vcpu_time: Option<Duration>,
+    /// The CPU time since the last statistics; `None` if a visit has brought none.
+    unseen: Option<Duration>,
     visited_at: Duration,
     /// The end of the pause after the last visit; `None` during a visit.
     rests_until: Option<Duration>,
+    /// The time of the last answer, and the CPU time since then.
+    answered_at: Duration,
+    since_answer: Duration,
 }
 
 impl Visits {
-    /// Takes the VMs that can get more memory from the `plan` for `snapshot`, and forgets all others.
+    /// Takes the running VMs from `snapshot`, and from its `plan` those that can get more memory.
     pub fn follow(&mut self, snapshot: &Snapshot, plan: &Plan, now: Duration) {
-        let mut known = std::mem::take(&mut self.guests);
-        let guests = plan.watched.iter().filter_map(|vm| snapshot.vms.get(vm));
-        for vm in guests.filter(|vm| vm.container.is_none()) {
-            let mut guest = known.remove(&vm.id).unwrap_or_else(|| Guest {
+        let runs = |vm: &VmView| {
+            vm.container.is_none() && vm.owner == snapshot.node && vm.power == Power::Running
+        };
+        self.guests
+            .retain(|vm, _| snapshot.vms.get(vm).is_some_and(runs));
+        for vm in snapshot.vms.values().filter(|vm| runs(vm)) {
+            let guest = self.guests.entry(vm.id).or_insert_with(|| Guest {
                 rests_until: Some(now),
+                stirred_at: now,
                 ..Guest::default()
             });
+            guest.can_grow = plan.watched.contains(&vm.id);
             guest.follow(vm, now);
-            self.guests.insert(vm.id, guest);
         }
         for change in &plan.changes {
             if let Some(guest) = self.guests.get_mut(&change.vm) {
@@ -105,9 +124,18 @@ impl Visits {
         }
     }
 
-    /// Whether `vm` can get more memory.
+    /// Whether `vm` gets visits.
     pub fn contains(&self, vm: VmId) -> bool {
-        self.guests.contains_key(&vm)
+        self.guests.get(&vm).is_some_and(|guest| guest.can_grow)
+    }
+
+    /// Whether the last answers of QEMU about `vm` still hold, because nothing has happened since.
+    pub fn is_quiet(&self, vm: VmId, now: Duration) -> bool {
+        self.guests.get(&vm).is_some_and(|guest| {
+            guest.answered_at >= guest.moves_until.max(guest.stirred_at + POLL_AGE)
+                && guest.since_answer < HARDLY_RUN
+                && now < guest.answered_at + ASK_ANYWAY
+        })
     }
 
     /// Whether a visit has seen a rise that no decision has got yet.
@@ -127,44 +155,49 @@ impl Visits {
         Some(BEAT * (beats + 1))
     }
 
-    /// The VMs whose vCPUs can have run long enough for a visit. The caller reads their time for [`Self::record_vcpu_time`].
+    /// The VMs that can have run long enough for a visit. The caller reads their time for [`Self::record_cpu_time`].
     pub fn to_read(&self, now: Duration) -> Vec<VmId> {
         let is_due = |guest: &Guest| guest.next_reading().is_some_and(|at| at <= now);
         let due = self.guests.iter().filter(|(_, guest)| is_due(guest));
         due.map(|(vm, _)| *vm).collect()
     }
 
-    /// Stores the time for which all vCPUs of `vm` have run; `None` if it is unknown.
-    pub fn record_vcpu_time(&mut self, vm: VmId, time: Option<Duration>, now: Duration) {
+    /// Stores the `time` for which `vm` has worked until `now`; `None` if it is unknown. A lower time corrects the last one.
+    pub fn record_cpu_time(&mut self, vm: VmId, time: Option<Duration>, now: Duration) {
         let Some(guest) = self.guests.get_mut(&vm) else {
             return;
         };
-        // The sum falls when a vCPU is unplugged, or QEMU is started again.
-        if time < guest.vcpu_time {
-            guest.visited_vcpu_time = None;
-        }
-        guest.vcpu_time = time;
+        let Some(span) = now.checked_sub(guest.read_at) else {
+            return;
+        };
         guest.read_at = now;
+        let Some((before, time)) = std::mem::replace(&mut guest.cpu_time, time).zip(time) else {
+            guest.unseen = None;
+            guest.stirred_at = now;
+            return;
+        };
+        // Several busy vCPUs count as one, or a guest that only computes would be visited all the time.
+        let has_run = time.saturating_sub(before).min(span);
+        let add = |sum: Duration| (sum + has_run).saturating_sub(before.saturating_sub(time));
+        guest.unseen = guest.unseen.map(add);
+        guest.since_answer = add(guest.since_answer);
+        if has_run > span.max(SHORT_INTERVAL).mul_f64(IDLE) {
+            guest.stirred_at = now;
+        }
     }
 
-    /// Begins the visits that are due and within the budget, the most urgent first. `is_free` says whether a monitor can take one.
-    /// The caller reports each of them to [`Self::end`].
+    /// Begins the visits that are due. `is_free` says whether a monitor can take one. The caller reports each of them to [`Self::end`].
     pub fn begin(&mut self, now: Duration, is_free: impl Fn(VmId) -> bool) -> Vec<VmId> {
-        let earned = now.saturating_sub(self.spent_at).as_secs_f64() * VISITS_A_SECOND;
-        self.spent = (self.spent - earned).max(0.0);
-        self.spent_at = now;
-
-        let guests = self.guests.iter_mut();
-        let mut due = Vec::from_iter(guests.filter(|(vm, it)| it.is_due(now) && is_free(**vm)));
-        due.sort_by(|(_, a), (_, b)| a.seconds_left().total_cmp(&b.seconds_left()));
-        due.truncate((SAVED_VISITS - self.spent) as usize);
-        self.spent += due.len() as f64;
-        for (_, guest) in &mut due {
-            guest.visited_vcpu_time = guest.vcpu_time;
-            guest.visited_at = now;
-            guest.rests_until = None;
+        let mut begun = Vec::new();
+        for (vm, guest) in &mut self.guests {
+            if guest.is_due(now) && is_free(*vm) {
+                guest.unseen = Some(Duration::ZERO);
+                guest.visited_at = now;
+                guest.rests_until = None;
+                begun.push(*vm);
+            }
         }
-        due.into_iter().map(|(vm, _)| *vm).collect()
+        begun
     }
 
     /// Ends the visit to `vm`, which has found this `need`. Without one, the visit is due again after its pause.
@@ -175,20 +208,42 @@ impl Visits {
         match need {
             Some(need) => {
                 guest.record_need(Some(need), now);
-                guest.has_risen |= guest.is_rise(need);
+                guest.has_risen |= guest.can_grow && guest.is_rise(need);
+                guest.record_answer(now);
             }
-            None => guest.visited_vcpu_time = None,
+            None => guest.unseen = None,
         }
-        // A guest that rises has no time for a long pause after a late answer.
+        // The monitor then belongs to Proxmox VE for as long as the visit took. A guest that rises has no time for that.
         let took = now.saturating_sub(guest.visited_at);
         let pause = if guest.is_windows {
             SHORT_INTERVAL
         } else if guest.has_risen {
             BEAT
-        } else {
+        } else if now < guest.moves_until || need.is_none() {
             took.max(BEAT)
+        } else {
+            // The next visit begins with the beat after the pause.
+            took.max((AT_REST_EVERY - BEAT / 2).saturating_sub(took))
         };
         guest.rests_until.get_or_insert(now + pause);
+    }
+
+    /// Stores that a regular query to `vm` was answered. For an idle guest that `has_statistics`, it is nearly as good as a visit.
+    pub fn record_query(&mut self, vm: VmId, has_statistics: bool, now: Duration) {
+        let Some(guest) = self.guests.get_mut(&vm) else {
+            return;
+        };
+        guest.record_answer(now);
+        if has_statistics && now >= guest.stirred_at + POLL_AGE {
+            guest.unseen = guest.unseen.min(Some(POLL_AGE.mul_f64(IDLE)));
+        }
+    }
+
+    /// Ends the quiet of `vm`, because somebody else may have changed it.
+    pub fn stir(&mut self, vm: VmId, now: Duration) {
+        if let Some(guest) = self.guests.get_mut(&vm) {
+            guest.stirred_at = now;
+        }
     }
 
     /// Visits `vm` every second for a while, because the agent works on its memory.
@@ -199,11 +254,19 @@ impl Visits {
     }
 }
 
+/// Whether a size differs from the `last` one by more than its noise.
+fn has_moved(last: Option<Mib>, now: Option<Mib>) -> bool {
+    match (last, now) {
+        (Some(last), Some(now)) => last.0.abs_diff(now.0) >= NOISE.0,
+        _ => last != now,
+    }
+}
+
 impl Guest {
     fn follow(&mut self, vm: &VmView, now: Duration) {
-        let need = vm.memory.need.value().filter(|need| !need.includes_cache);
-        self.vcpus = vm.cpu.vcpus.get().unwrap_or(vm.cpu.configured).max(1);
-        self.is_windows = vm.memory.balloon.is_filled_at_boot;
+        let memory = &vm.memory;
+        let need = memory.need.value().filter(|need| !need.includes_cache);
+        self.is_windows = memory.balloon.is_filled_at_boot;
         self.decided_need = need.map(|need| need.need);
         self.has_risen = false;
         self.target = Mib::ZERO;
@@ -211,10 +274,25 @@ impl Guest {
             self.record_target(change.to);
         }
         self.record_need(need, now);
-        let sizes = (vm.memory.allocated().get(), vm.memory.virtio_mem);
+        let sizes = (memory.allocated().get(), memory.virtio_mem);
         if sizes != self.last_sizes {
             self.last_sizes = sizes;
             self.moves_until = now + SETTLES;
+        }
+
+        if has_moved(self.last_resident, memory.resident.get()) {
+            self.last_resident = memory.resident.get();
+            self.stirred_at = now;
+        }
+        // The end of a job takes little CPU time, and its growth must go back soon.
+        let has_growth = memory.allocated().get() > Some(vm.configured_options.most_memory());
+        if has_growth
+            || self.has_little
+            || vm.lock.is_some()
+            || !vm.running_changes.is_empty()
+            || vm.uptime.get() < Some(VmView::LONGEST_BOOT) && need.is_none()
+        {
+            self.stirred_at = now;
         }
     }
 
@@ -224,15 +302,16 @@ impl Guest {
         }
     }
 
+    fn record_answer(&mut self, now: Duration) {
+        self.answered_at = now;
+        self.since_answer = Duration::ZERO;
+    }
+
     fn record_need(&mut self, need: Option<&MemoryNeed>, now: Duration) {
         self.available = need.and_then(|need| need.available);
+        self.has_little = need.is_some_and(MemoryNeed::is_tight);
         let need = need.map(|need| need.need);
-        let has_moved = match (self.last_need, need) {
-            (Some(last), Some(need)) => last.0.abs_diff(need.0) >= NOISE.0,
-            (None, None) => false,
-            _ => true,
-        };
-        if has_moved {
+        if has_moved(self.last_need, need) {
             self.last_need = need;
             self.moves_until = now + SETTLES;
         }
@@ -248,47 +327,43 @@ impl Guest {
         step >= NOISE && step.as_f64() >= left.as_f64() * DECIDE_AFTER
     }
 
-    /// The vCPU time since the last visit that counts.
-    fn has_run(&self) -> Option<Duration> {
-        Some(self.vcpu_time?.saturating_sub(self.visited_vcpu_time?))
-    }
-
-    /// The vCPU time in which the guest can use up what was available at its last statistics.
-    fn lasts(&self) -> Duration {
-        Duration::from_secs_f64(self.available.unwrap_or_default().as_f64() / VCPU_TOUCHES)
-    }
-
-    /// The vCPU time that is left at worst. It is negative for a guest that has waited for long, so every guest gets its turn.
-    fn seconds_left(&self) -> f64 {
-        self.lasts().as_secs_f64() - self.has_run().unwrap_or_default().as_secs_f64()
-    }
-
-    /// The vCPU time until the next visit; `None` for a guest that is visited every second instead.
+    /// The CPU time until the next visit; `None` for a guest that is visited every second instead.
     fn until_visit(&self) -> Option<Duration> {
-        if self.available.is_none() || self.vcpu_time.is_none() {
-            return None;
-        }
-        let allowed = self.lasts().mul_f64(VISIT_AFTER).max(LEAST_VCPU_TIME);
-        let has_run = self.has_run().unwrap_or(Duration::MAX);
-        Some(allowed.saturating_sub(has_run))
+        let (available, _) = self.available.zip(self.cpu_time)?;
+        let beyond_reserve = available.saturating_sub(RESERVE).as_f64();
+        let may_use = beyond_reserve.max(available.as_f64() * VISIT_AFTER);
+        let allowed = Duration::from_secs_f64(may_use / VCPU_TOUCHES).max(LEAST_CPU_TIME);
+        Some(allowed.saturating_sub(self.unseen.unwrap_or(Duration::MAX)))
     }
 
     /// The time of the visit that is due whatever the vCPUs do.
     fn timed_visit(&self) -> Option<Duration> {
         let at = self.visited_at + SHORT_INTERVAL;
-        (at <= self.moves_until || self.until_visit().is_none()).then_some(at)
+        (at <= self.moves_until || self.has_little || self.until_visit().is_none()).then_some(at)
     }
 
-    /// The earliest time at which a visit can be due, if all vCPUs run from their last reading on; `None` during a visit.
+    /// The earliest time at which a visit can be due, if the guest runs from its last reading on; `None` during a visit.
     fn next_reading(&self) -> Option<Duration> {
-        let by_vcpus = self.until_visit().map(|it| self.read_at + it / self.vcpus);
-        let earliest = by_vcpus.into_iter().chain(self.timed_visit()).min()?;
+        if !self.can_grow {
+            return None;
+        }
+        let by_cpu_time = self.until_visit().map(|it| self.read_at + it);
+        let earliest = by_cpu_time.into_iter().chain(self.timed_visit()).min()?;
         Some(earliest.max(self.rests_until?))
     }
 
     fn is_due(&self, now: Duration) -> bool {
-        let has_rested = self.rests_until.is_some_and(|until| until <= now);
-        let has_run_enough = self.until_visit() == Some(Duration::ZERO);
-        has_rested && (has_run_enough || self.timed_visit().is_some_and(|at| at <= now))
+        let has_rested = self.can_grow && self.rests_until.is_some_and(|until| until <= now);
+        has_rested
+            && (self.until_visit() == Some(Duration::ZERO)
+                || self.timed_visit().is_some_and(|at| at <= now))
+    }
+}
+
+impl MemoryNeed {
+    /// Whether a shortage is so near that the agent reads the guest's memory every second.
+    pub fn is_tight(&self) -> bool {
+        let lacks_margin = |available| available < memory_margin(self.need, self.need + available);
+        self.pressure || self.available.is_some_and(lacks_margin)
     }
 }

@@ -1,12 +1,11 @@
 //! Inspects one guest once, for commands: the capabilities of its methods, and the settings that would extend them.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::Serialize;
 
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_host::{NodeMemory, clock, pools};
+use vm_autoscale_host::{clock, pools};
 use vm_autoscale_model::{
     Capabilities, Capability, CapabilityCause, ConfiguredOptions, GuestKind, Limits, Mib, Moment,
     NodeName, Power, Reading, Resource, VmId, VmName, VmSettings, VmView,
@@ -14,10 +13,9 @@ use vm_autoscale_model::{
 use vm_autoscale_pve::advice::{VirtioMemUse, growth_range};
 use vm_autoscale_pve::process::QemuProcess;
 use vm_autoscale_pve::qmp::{self, Answers, GuestStats};
-use vm_autoscale_pve::virtio_mem::Support;
 use vm_autoscale_pve::{
-    Advice, Hotplug, Methods, Running, StartNode, StartNodes, TargetSize, VmConfig, advise,
-    capabilities, container_capabilities, nodes, pmxcfs,
+    Advice, Hotplug, Methods, Running, StartNodes, TargetSize, VmConfig, advise, capabilities,
+    container_capabilities, pmxcfs,
 };
 
 use super::container;
@@ -87,26 +85,15 @@ impl Inspection {
     }
 }
 
-/// Inspects `vm` on `node`. `own` contains its limits. `fails_over` is whether high availability can start it on
-/// another node.
+/// Inspects `vm` on `node`. `own` contains its limits, and `places` are the nodes on which it can start. The advice is for the `configured`
+/// sizes, where the agent has replaced them.
 pub async fn inspect(
     layout: &Layout,
     node: &NodeName,
     vm: VmId,
     own: &VmSettings,
-    fails_over: bool,
-) -> Result<Inspection, String> {
-    inspect_as_configured(layout, node, vm, own, None, fails_over).await
-}
-
-/// As [`inspect`], with advice for the configured sizes, where the agent has replaced them.
-pub async fn inspect_as_configured(
-    layout: &Layout,
-    node: &NodeName,
-    vm: VmId,
-    own: &VmSettings,
     configured: Option<ConfiguredOptions>,
-    fails_over: bool,
+    places: Result<StartNodes, String>,
 ) -> Result<Inspection, String> {
     let node = node.clone();
     let read = move |layout: &Layout| {
@@ -119,7 +106,7 @@ pub async fn inspect_as_configured(
         let readings = ContainerReadings::read(layout, vm, &config).await?;
         return Ok(readings.inspection(vm, config));
     }
-    let places = read_files(layout, vm, move |layout| start_nodes(layout, fails_over)).await?;
+    let places = places?;
     let readings = VmReadings::read(layout, vm, &config).await?;
     let configured = configured.unwrap_or(config.configured_options());
     Ok(readings.inspection(vm, config, own, &configured, &places))
@@ -408,44 +395,6 @@ pub(super) fn own_cache(stats: &GuestStats) -> Option<String> {
             "the guest uses {used} of {total} and has almost no page cache. If it runs ZFS or a database, their \
              cache counts as need; limit it in the guest (zfs_arc_max, the buffer size of the database)"
         )
-    })
-}
-
-/// The nodes on which a guest can start: this one, and all others if it `fails_over`. Blocks.
-pub fn start_nodes(layout: &Layout, fails_over: bool) -> Result<StartNodes, String> {
-    let this_node = StartNode::read(layout);
-    let limits = this_node.limits;
-    let mut others = match nodes::all_other_nodes(layout) {
-        Ok(others) => others,
-        Err(why) if fails_over => return Err(why.to_string()),
-        // The agent of a smaller node repairs a VM that arrives there.
-        Err(_) => BTreeMap::new(),
-    };
-    let known = others
-        .iter()
-        .filter_map(|(name, status)| Some((name.to_string(), status.as_ref()?.cpus)));
-    let cpus_elsewhere = BTreeMap::from_iter(known);
-    if !fails_over {
-        others.clear();
-    }
-    // Other nodes report their CPUs but not their limits of DIMMs, so those of this node are assumed.
-    let other = |(name, status): (NodeName, Option<nodes::NodeStatus>)| {
-        let cpus = status.map(|status| status.cpus);
-        (name.to_string(), StartNode { cpus, limits })
-    };
-    let here = NodeMemory::read(&layout.proc())
-        .ok()
-        .map(|memory| memory.total);
-    let memory = others
-        .values()
-        .map(|status| status.map(|status| status.memory_total));
-    Ok(StartNodes {
-        virtio_mem: Support::default(),
-        ceiling: None,
-        memory: memory.fold(here, Ord::min),
-        here: this_node,
-        others: others.into_iter().map(other).collect(),
-        cpus_elsewhere,
     })
 }
 

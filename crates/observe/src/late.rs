@@ -128,7 +128,14 @@ mod tests {
         for (second, is_current) in [(4, false), (6, true)] {
             let at = Duration::from_secs(second);
             let stat = Err("not read".to_owned());
-            let (cpu, process) = (CpuTime { at, stat }, Ok(None));
+            let (cpu, process) = (
+                CpuTime {
+                    polled: None,
+                    at,
+                    stat,
+                },
+                Ok(None),
+            );
             late.add_numbers(vm, at, Numbers { cpu, process });
             assert_eq!(late.take_numbers().contains_key(&vm), is_current);
             assert_eq!(late.is_changed(vm), !is_current);

@@ -29,8 +29,8 @@ pub use assemble::{DaemonInputs, Readings};
 pub use container::read_container;
 pub use files::ReadSizes;
 pub use inspect::{
-    AUTO_BALLOONING, ContainerReadings, Inspection, VmReadings, inspect, inspect_as_configured,
-    moved_balloon, reduced_balloon, start_nodes,
+    AUTO_BALLOONING, ContainerReadings, Inspection, VmReadings, inspect, moved_balloon,
+    reduced_balloon,
 };
 pub use observer::Observer;
 pub use once::snapshot_of_node;

@@ -19,7 +19,7 @@ use vm_autoscale_pve::qmp::{self, Answers, Polling, Questions};
 
 /// The number of monitors that are queried at the same time.
 const AT_A_TIME: usize = 16;
-/// The same for slow monitors and for visits, which must not delay the others. On an overloaded node, all are slow.
+/// The same for slow monitors, which must not delay the others. On an overloaded node, all are slow.
 const SLOW_AT_A_TIME: usize = 64;
 /// The time that a tick waits for all answers. Later answers are used in the next tick.
 const WITHIN: Duration = Duration::from_millis(250);
@@ -228,16 +228,20 @@ impl Monitors {
         } else {
             qmp::BORROW
         };
-        let slots = if is_slow || query.is_visit {
-            Arc::clone(&self.slow_slots)
-        } else {
-            Arc::clone(&self.slots)
+        // A visit waits for no other VM.
+        let slots = match (is_slow, query.is_visit) {
+            (true, _) => Some(Arc::clone(&self.slow_slots)),
+            (false, false) => Some(Arc::clone(&self.slots)),
+            (false, true) => None,
         };
         let socket = layout.qmp_socket(vm);
         let report = self.report.clone();
         self.runtime.spawn(async move {
             // The semaphore is never closed.
-            let _slot = slots.acquire().await;
+            let _slot = match &slots {
+                Some(slots) => slots.acquire().await.ok(),
+                None => None,
+            };
             let began = Instant::now();
             // Queries that wait for a slot stay small.
             let answers = Box::pin(qmp::query_monitor_for(questions, &socket, limit)).await;

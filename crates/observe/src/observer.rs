@@ -73,6 +73,8 @@ pub struct Observer {
     ballooning_target: Percent,
     monitors: Monitors,
     visits: Visits,
+    /// The VMs that somebody else may have changed since the last tick.
+    stirred: BTreeSet<VmId>,
     /// The failures since the last call of `take_failures`.
     failures: Vec<(Boundary, String)>,
     host: Node,
@@ -109,6 +111,7 @@ impl Observer {
             ballooning_target: AutoBallooned::DEFAULT_TARGET,
             monitors: Monitors::new(Handle::current()),
             visits: Visits::default(),
+            stirred: BTreeSet::new(),
             failures: Vec::new(),
             host: Node::default(),
             background: Handle::current(),
@@ -158,9 +161,13 @@ impl Observer {
 
     /// Reads the memory of the guests that have little of it. Returns their needs.
     pub async fn tight_memory(&mut self) -> Vec<MemoryNeed> {
-        let tight = self.watched.iter().filter(|(_, vm)| vm.is_tight());
+        let point = self.clock.now();
+        let tight = self
+            .watched
+            .iter()
+            .filter(|(vm, watched)| watched.is_tight() && !self.visits.is_quiet(**vm, point.at));
         let questions = tight.filter_map(|(vm, watched)| {
-            Some(watched.question(*vm, watched.pid()?, !watched.names_vcpus()))
+            Some(watched.question(*vm, watched.pid()?, !watched.names_vcpus(), point.own))
         });
         let awaited = self.monitors.start_due(&self.layout, questions.collect());
         self.monitors.wait_for(awaited).await;
@@ -186,6 +193,15 @@ impl Observer {
         self.visits.expect_move(vm, self.clock.elapsed());
         if let Some(watched) = self.watched.get_mut(&vm) {
             watched.forget_answers();
+        }
+    }
+
+    /// Reads `vm` in full with the next tick, because a command of Proxmox VE has worked on it.
+    pub fn stir(&mut self, vm: VmId) {
+        if let Some(watched) = self.watched.get_mut(&vm) {
+            watched.doubt_sizes();
+            self.visits.stir(vm, self.clock.elapsed());
+            self.stirred.insert(vm);
         }
     }
 
@@ -350,7 +366,17 @@ impl Observer {
         let vms: Vec<VmId> = vms.map(|(vm, _)| *vm).collect();
         self.watched.retain(|vm, _| vms.binary_search(vm).is_ok());
         self.undelivered.retain(|vm| own.contains_key(vm));
+        for (vm, config) in own {
+            if self
+                .watched
+                .get_mut(vm)
+                .is_some_and(|watched| watched.follow_config(config))
+            {
+                self.stir(*vm);
+            }
+        }
         let numbers = self.read_numbers(vms, depth).await;
+        self.stirred.clear();
         self.ask_all(&numbers).await;
         self.take_fallback();
         numbers
@@ -379,6 +405,7 @@ impl Observer {
             numbers.ok_or("the guest's files under /proc and /sys/fs/cgroup do not answer")?;
         let process = numbers.process.as_ref().map_err(String::clone)?;
         let watched = self.watched.entry(subject.vm).or_default();
+        watched.follow_config(subject.config);
         Ok(watched.view(point, node, subject, &numbers.cpu, process.as_ref()))
     }
 

@@ -1,8 +1,8 @@
 //! Reads the kernel's numbers of one VM: its process, its vCPU threads and its control group. Runs in a thread that may
 //! block.
 //!
-//! CPU time is read in each call. Values that change slowly are read every few seconds, after a start of QEMU and after
-//! a change.
+//! The CPU time of the control group is read in each call, and that of the threads unless the VM is idle. Values that change slowly are
+//! read every few seconds, after a start of QEMU and after a change.
 
 mod polling;
 
@@ -12,6 +12,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use vm_autoscale_host::paths::Layout;
+use vm_autoscale_model::visits::IDLE;
 use vm_autoscale_model::{Cores, Mib, VmId};
 use vm_autoscale_pve::HaltPolling;
 use vm_autoscale_pve::cgroup::{Cgroup, CpuStat, MemoryUse};
@@ -45,6 +46,10 @@ pub(super) struct Reader {
     listing: Option<ThreadList>,
     slow: Option<SlowValues>,
     polling: Polling,
+    /// The time of the last reading for a decision, and the CPU time of the control group until then.
+    used: Option<(Duration, Duration)>,
+    /// The part of that CPU time since the last reading of the threads.
+    used_unread: Duration,
 }
 
 /// A QEMU process and the last listing of its threads.
@@ -60,6 +65,8 @@ struct ThreadList {
     /// The number of all threads before the listing.
     thread_count: Option<u64>,
     vcpus: VcpuFiles,
+    /// Their last reading.
+    threads: Vec<VcpuThread>,
     halt_polling: Option<HaltPolling>,
 }
 
@@ -85,14 +92,24 @@ pub(super) struct SlowValues {
 pub(super) struct CpuTime {
     pub(super) at: Duration,
     pub(super) stat: Result<CpuStat, String>,
+    /// `None` if the kernel does not show it.
+    pub(super) polled: Option<PolledTime>,
 }
 
+impl CpuTime {
+    /// The CPU time without polling. It can fall, because the polling is not read each time.
+    pub(super) fn worked(&self) -> Option<Duration> {
+        let polled = self.polled.map_or(Duration::ZERO, |it| it.polled);
+        Some(self.stat.as_ref().ok()?.usage.saturating_sub(polled))
+    }
+}
+
+/// A reading with its start and its depth.
 #[derive(Debug)]
-pub(super) enum ReaderResult {
-    /// The start of the reading, its depth and its numbers.
-    Numbers(Duration, Depth, Box<Numbers>),
-    /// See [`Reader::vcpu_time`].
-    VcpuTime(Option<Duration>),
+pub(super) struct ReaderResult {
+    pub(super) began: Duration,
+    pub(super) depth: Depth,
+    pub(super) numbers: Box<Numbers>,
 }
 
 /// The result of one reading.
@@ -113,8 +130,8 @@ pub(super) struct ProcessNumbers {
     pub(super) threads: Vec<VcpuThread>,
     /// The total time in which any thread waited for a CPU. Read only if the threads do not report it themselves.
     pub(super) stalled: Option<Duration>,
-    /// `None` if the kernel does not show it.
-    pub(super) polled: Option<PolledTime>,
+    /// The fraction of the threads' new time that belongs to the time since the last reading. The rest is from idle times before.
+    pub(super) recent_part: f64,
     pub(super) slow: SlowValues,
 }
 
@@ -136,29 +153,30 @@ impl Reader {
         let cgroup = self.cgroup.take();
         let cgroup = cgroup.unwrap_or_else(|| Cgroup::new(layout, vm));
         let stat = cgroup.cpu_stat().map_err(|e| e.to_string());
+        let used = stat.as_ref().ok().map(|stat| stat.usage);
         let process = match depth {
             Depth::CpuTime => Ok(None),
-            Depth::Usual | Depth::All => {
-                let used = stat.as_ref().ok().map(|stat| stat.usage);
-                self.process(layout, vm, &cgroup, used, at)
-            }
+            Depth::Usual | Depth::All => self.process(layout, vm, &cgroup, used, at),
         };
+        let counters = self
+            .listing
+            .as_ref()
+            .and_then(|it| it.halt_polling.as_ref());
+        let polled = counters
+            .zip(used)
+            .and_then(|(counters, used)| self.polling.read(counters, used));
         // The files of a control group that no longer exists are closed.
         self.cgroup = stat.is_ok().then_some(cgroup);
         Numbers {
-            cpu: CpuTime { at, stat },
+            cpu: CpuTime { at, stat, polled },
             process,
         }
     }
 
-    /// The time for which all vCPUs of the last listing have worked; `None` if the threads have changed or do not report it.
-    pub(super) fn vcpu_time(&mut self) -> Option<Duration> {
-        let listing = self.listing.as_mut()?;
-        let used = listing.vcpus.read()?.iter().map(|thread| thread.time).sum();
-        Some(
-            self.polling
-                .work_of_vcpus(listing.halt_polling.as_ref(), used),
-        )
+    /// Adds that the control group has `used` this CPU time until `at`. Returns the time since the last call, and the CPU time in it.
+    fn interval(&mut self, used: Option<Duration>, at: Duration) -> Option<(Duration, Duration)> {
+        let (then, before) = std::mem::replace(&mut self.used, used.map(|used| (at, used)))?;
+        Some((at.saturating_sub(then), used?.checked_sub(before)?))
     }
 
     fn process(
@@ -172,14 +190,32 @@ impl Reader {
         let recent = self.slow.take();
         let mut recent = recent.filter(|slow| at.saturating_sub(slow.at) < READ_EVERY);
 
+        let interval = self.interval(used, at);
+        let used_lately = interval.map_or(Duration::ZERO, |(_, used)| used);
+        let is_idle = interval.is_some_and(|(span, used)| used < span.mul_f64(IDLE));
+        let used_before = std::mem::take(&mut self.used_unread);
+
         // While all vCPU threads exist, the process is the same one.
         let mut known = self.listing.take();
-        let same = (known.as_mut())
-            .filter(|known| recent.is_some() || known.is_current(layout, vm, at))
-            .and_then(|known| known.vcpus.read());
-        let (listing, threads) = match (known, same) {
-            (Some(listing), Some(threads)) => (listing, threads),
-            (known, _) => {
+        let is_same = known.as_mut().is_some_and(|known| {
+            if recent.is_none() && !known.is_current(layout, vm, at) {
+                return false;
+            }
+            // Only the time of a new thread shows whether the guest has brought its vCPU online.
+            if is_idle && !known.threads.is_empty() && known.threads.iter().all(VcpuThread::has_run)
+            {
+                self.used_unread = used_before + used_lately;
+                return true;
+            }
+            known
+                .vcpus
+                .read()
+                .map(|threads| known.threads = threads)
+                .is_some()
+        });
+        let listing = match known {
+            Some(listing) if is_same => listing,
+            known => {
                 let known = known.filter(|known| known.has_same_pid_file(layout, vm));
                 recent = recent.filter(|_| known.is_some());
                 match ThreadList::find(layout, vm, at, known.map(|known| known.process))? {
@@ -189,11 +225,11 @@ impl Reader {
             }
         };
 
+        let threads = listing.threads.clone();
         let slow = recent.unwrap_or_else(|| SlowValues::read(cgroup, &listing.process, at));
         let has_thread_waits =
             !threads.is_empty() && threads.iter().all(|thread| thread.waited.is_some());
         let stalled = || cgroup.waited_for_cpu().ok();
-        let polling = listing.halt_polling.as_ref().zip(used);
         let numbers = ProcessNumbers {
             pid: listing.process.pid(),
             resumed: listing.process.is_resumed(),
@@ -201,7 +237,11 @@ impl Reader {
             uptime: (listing.uptime.clone()).map(|then| then + at.saturating_sub(listing.at)),
             threads,
             stalled: if has_thread_waits { None } else { stalled() },
-            polled: polling.and_then(|(counters, used)| self.polling.of_group(counters, used)),
+            recent_part: if used_before.is_zero() {
+                1.0
+            } else {
+                used_lately.div_duration_f64(used_before + used_lately)
+            },
             slow: slow.clone(),
         };
         (self.listing, self.slow) = (Some(listing), Some(slow));
@@ -228,25 +268,25 @@ impl ThreadList {
         vm: VmId,
         at: Duration,
         known: Option<QemuProcess>,
-    ) -> Result<Option<(Self, Vec<VcpuThread>)>, String> {
+    ) -> Result<Option<Self>, String> {
         let pid_file = file_id(&layout.pid_file(vm));
         let list = |process: QemuProcess| {
             let thread_count = process.thread_count();
             let threads = process.vcpu_threads().unwrap_or_default();
-            let listing = Self {
+            Self {
                 at,
                 pid_file,
                 uptime: process.uptime().map_err(|e| e.to_string()),
                 thread_count,
                 vcpus: process.vcpu_files(&threads),
                 halt_polling: HaltPolling::find(layout, process.pid()),
+                threads,
                 process,
-            };
-            (listing, threads)
+            }
         };
         // A known process without vCPU threads may have ended, so the reader looks the process up again.
         match known.map(list) {
-            Some((listing, threads)) if !threads.is_empty() => Ok(Some((listing, threads))),
+            Some(listing) if !listing.threads.is_empty() => Ok(Some(listing)),
             _ => {
                 let found = QemuProcess::find(layout, vm).map_err(|e| e.to_string())?;
                 Ok(found.map(list))

@@ -9,10 +9,14 @@ mod work;
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
+
+use tokio::time::Instant;
 
 use vm_autoscale_methods::method_states;
 use vm_autoscale_model::ticks::{NORMAL_INTERVAL, has_little_memory};
+use vm_autoscale_model::visits::ASK_ANYWAY;
 use vm_autoscale_model::{
     Balloon, Capabilities, Capability, Cores, CpuView, Membership, MemoryNeed, MemoryView, Mib,
     Moment, NodeName, Power, Reading, RunPhase, Source, VmId, VmView,
@@ -20,7 +24,7 @@ use vm_autoscale_model::{
 use vm_autoscale_pve::ladder::DimmLimits;
 use vm_autoscale_pve::online_vcpus::OnlineVcpus;
 use vm_autoscale_pve::process::VcpuThread;
-use vm_autoscale_pve::qmp::{Answers, Polling, Questions, Status};
+use vm_autoscale_pve::qmp::{Answers, LastFetch, Polling, Questions, Status};
 use vm_autoscale_pve::{GuestResources, Running, TargetSize, VmConfig, capabilities};
 
 use super::clock::TimePoint;
@@ -52,14 +56,25 @@ pub(super) struct VmTracker {
     stalled: Option<(Duration, Duration)>,
     /// The process at the last reading. A new process has new counters.
     pid: Option<u32>,
-    /// The last answers of QEMU with the time of their sizes, or the reason why there are none.
+    /// The last answers of QEMU with their time, or the reason why there are none.
     answers: Option<(Moment, Result<Answers, String>)>,
+    /// The time by which they count as newer, because the guest was [quiet](vm_autoscale_model::visits::Visits::is_quiet).
+    renewed_by: Duration,
+    /// The time at which QEMU last told the sizes themselves; `None` if somebody may have changed them since.
+    sizes_read: Option<Moment>,
+    /// The configuration at the last reading.
+    config: Option<Arc<VmConfig>>,
+    /// The last capabilities, with what they depend on besides the configuration and the sizes.
+    can: Option<(CapabilityInputs, Capabilities)>,
     /// The time stamp of the last statistics, and its time by the agent's clock; `None` if the stamp is in the future.
     stamp_time: Option<(Moment, Option<Moment>)>,
     /// Whether the last query returned new statistics.
     has_new_statistics: bool,
     /// The time of the last fetch that the guest has answered.
     fetched: Option<Moment>,
+    /// The start of the running fetch, and the result of the last one.
+    fetch_began: Option<Instant>,
+    last_fetch: Option<LastFetch>,
     /// Whether the guest gets [visits](vm_autoscale_model::visits), because the agent would give it more memory for a rise.
     pub(super) is_visited: bool,
     /// Whether the agent is working on the virtio-mem device.
@@ -75,6 +90,12 @@ pub(super) struct VmTracker {
     pub(super) polling: PollingState,
     /// The report of `pvesh`, if direct readings are missing.
     pub(super) reported: Option<(Moment, GuestResources)>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+struct CapabilityInputs {
+    vcpus: Option<u32>,
+    wish: TargetSize,
 }
 
 /// What is known about QEMU's polling of the guest.
@@ -103,7 +124,7 @@ pub(super) struct NodeFacts<'a> {
 pub(super) struct Subject<'a> {
     pub(super) vm: VmId,
     pub(super) owner: &'a NodeName,
-    pub(super) config: &'a VmConfig,
+    pub(super) config: &'a Arc<VmConfig>,
     /// The maximum in the settings.
     pub(super) most: (Cores, Mib),
 }
@@ -124,14 +145,51 @@ impl VmTracker {
         self.pid
     }
 
+    /// Stores the present `config`. Returns whether it has changed.
+    pub(super) fn follow_config(&mut self, config: &Arc<VmConfig>) -> bool {
+        let last = self.config.replace(Arc::clone(config));
+        last.is_some_and(|last| !Arc::ptr_eq(&last, config))
+    }
+
+    /// Lets the next query ask for the sizes, because somebody else may have changed the VM.
+    pub(super) fn doubt_sizes(&mut self) {
+        self.sizes_read = None;
+        self.can = None;
+    }
+
+    /// Lets the last answers of a quiet guest count as recent at `now`. Returns false if they do not hold any more.
+    pub(super) fn renew_answers(&mut self, pid: u32, now: Moment) -> bool {
+        /// They stay older than the statistics of the next real query.
+        const AGE: Duration = Duration::from_secs(2);
+        let Some((at, Ok(_))) = self.answers else {
+            return false;
+        };
+        if self.pid != Some(pid) || self.polling != PollingState::On || self.sizes_read.is_none() {
+            return false;
+        }
+        if now.since(at + self.renewed_by) >= NORMAL_INTERVAL {
+            self.renewed_by = now.since(at + AGE);
+        }
+        self.cache_misses.slow_down(now);
+        true
+    }
+
     /// The regular query to the QEMU process `pid` of `vm`. `vcpus` says whether it includes the vCPUs, which is necessary only if
     /// QEMU does not report their threads.
-    pub(super) fn question(&self, vm: VmId, pid: u32, vcpus: bool) -> Question {
-        let last = self.answers().ok().filter(|_| self.pid == Some(pid));
+    ///
+    /// A move of the memory shows in the statistics of Linux, so the sizes are read only after one.
+    pub(super) fn question(&self, vm: VmId, pid: u32, vcpus: bool, now: Moment) -> Question {
+        let last = match &self.answers {
+            Some((_, Ok(answers))) if self.pid == Some(pid) => Some(answers),
+            _ => None,
+        };
         let polling = match self.polling {
             PollingState::MayBeOff => Polling::TurnOn,
             PollingState::NotOurs | PollingState::On => Polling::Leave,
         };
+        let knows_sizes = self.tracker.system() == GuestSystem::Linux
+            && !self.is_plugging
+            && self.sizes_read.is_some_and(|at| now.since(at) < ASK_ANYWAY);
         Question {
             vm,
             guest_state: self.guest_state(pid),
@@ -139,11 +197,23 @@ impl VmTracker {
                 vcpus,
                 disk_reads: self.cache_misses.is_due,
                 halt_polling: false,
-                memory: last.and_then(|(_, answers)| answers.memory.as_ref().ok().copied()),
+                memory: last.and_then(|answers| answers.memory.as_ref().ok().copied()),
                 polling,
-                at_rest: None,
+                last_fetch: self.last_fetch,
+                at_rest: if knows_sizes {
+                    last.and_then(Answers::at_rest)
+                } else {
+                    None
+                },
             },
         }
+    }
+
+    /// Lets `question` fetch fresh statistics.
+    fn add_fetch(&mut self, question: &mut Question) {
+        question.questions.polling = Polling::Fetch;
+        self.polling = PollingState::MayBeOff;
+        self.fetch_began.get_or_insert_with(Instant::now);
     }
 
     /// The query of a tick that has read this CPU `time` and `process`. It is due at once if [the guest's work](work) raises a question.
@@ -152,20 +222,20 @@ impl VmTracker {
         vm: VmId,
         time: &CpuTime,
         process: &ProcessNumbers,
+        now: Moment,
     ) -> Question {
-        let mut question = self.question(vm, process.pid, process.threads.is_empty());
+        let mut question = self.question(vm, process.pid, process.threads.is_empty(), now);
         let Ok(stat) = &time.stat else {
             return question;
         };
-        let urgent = self.work.follow(time.at, stat.usage, process.polled);
+        let urgent = self.work.follow(time.at, stat.usage, time.polled);
         let reports = |(_, answers): (Moment, &Answers)| matches!(answers.guest_stats, Ok(Some(_)));
         let fetches = urgent.statistics
             && self.has_spare_vcpus
             && self.polling != PollingState::NotOurs
             && self.answers().is_ok_and(reports);
         if fetches {
-            question.questions.polling = Polling::Fetch;
-            self.polling = PollingState::MayBeOff;
+            self.add_fetch(&mut question);
         }
         question.questions.halt_polling = urgent.halt_polling;
         if fetches || urgent.halt_polling {
@@ -175,20 +245,9 @@ impl VmTracker {
     }
 
     /// The query of a visit; `None` if the VM does not run.
-    ///
-    /// A rise shows in the statistics alone, so the sizes are read only if they move or are getting old. A visit defers the regular query,
-    /// and the sizes must last until then.
     pub(super) fn visit(&mut self, vm: VmId, now: Moment) -> Option<Question> {
-        let mut question = self.question(vm, self.pid?, !self.names_vcpus());
-        let total_shows_moves = self.tracker.system() == GuestSystem::Linux && !self.is_plugging;
-        if let Ok((at, answers)) = self.answers()
-            && total_shows_moves
-            && now.since(at) < NORMAL_INTERVAL / 2
-        {
-            question.questions.at_rest = answers.at_rest();
-        }
-        question.questions.polling = Polling::Fetch;
-        self.polling = PollingState::MayBeOff;
+        let mut question = self.question(vm, self.pid?, !self.names_vcpus(), now);
+        self.add_fetch(&mut question);
         Some(question)
     }
 
@@ -243,12 +302,19 @@ impl VmTracker {
             answers.allocated().ok()??,
             answers.memory.as_ref().ok().copied(),
         );
-        guest::need(given, stats, point.own, &mut self.tracker.clone())
-            .value()
-            .cloned()
+        guest::need(
+            given,
+            stats,
+            point.own - self.renewed_by,
+            &mut self.tracker.clone(),
+        )
+        .value()
+        .cloned()
     }
 
     pub(super) fn answered(&mut self, point: TimePoint, answers: Result<Answers, String>) {
+        let fetch_began = self.fetch_began.take();
+        self.last_fetch = None;
         let answers = answers.map(|mut answers| {
             if let Some(polled) = &answers.halt_polling {
                 self.work.answered(polled);
@@ -257,6 +323,10 @@ impl VmTracker {
                 .record(point.own, &answers, self.tracker.system());
             answers.guest_stats = answers.guest_stats.and_then(|stats| match stats {
                 Some(mut stats) => {
+                    self.last_fetch = fetch_began.map(|began| LastFetch {
+                        began,
+                        digest: stats.digest,
+                    });
                     stats.last_update = match stats.last_update {
                         Some(stamp) => Some(self.own_time_of(stamp, point)?),
                         None => None,
@@ -278,13 +348,15 @@ impl VmTracker {
             Some((_, last @ Ok(_))) => answers.is_err() || is_whole(last) && !is_whole(&answers),
             _ => false,
         };
-        if !kept {
-            let at = match (&self.answers, &answers) {
-                (Some((then, _)), Ok(answers)) if answers.repeats_sizes => *then,
-                _ => point.own,
-            };
-            self.answers = Some((at, answers));
+        if kept {
+            return;
         }
+        if !answers.as_ref().is_ok_and(|it| it.repeats_sizes) {
+            self.sizes_read = is_whole(&answers).then_some(point.own);
+            self.can = None;
+        }
+        self.answers = Some((point.own, answers));
+        self.renewed_by = Duration::ZERO;
     }
 
     /// The time of the guest's statistics by the agent's clock. `stamp` is the time in QEMU.
@@ -331,6 +403,8 @@ impl VmTracker {
     /// Drops the answers of QEMU after a change.
     pub(super) fn forget_answers(&mut self) {
         self.answers = None;
+        self.last_fetch = None;
+        self.doubt_sizes();
     }
 
     pub(super) fn view(
@@ -358,6 +432,7 @@ impl VmTracker {
                 tracker: StatsTracker::new(GuestSystem::of(config, process.deflates_on_oom)),
                 answers: self.answers.take(),
                 stamp_time: self.stamp_time,
+                config: self.config.take(),
                 ..Self::default()
             };
         }
@@ -392,7 +467,7 @@ impl VmTracker {
         view.memory.cache_misses = self.cache_misses.per_second();
         view.memory.huge_pages_free = memory::huge_pages_free(node.sys, config);
         view.memory.bound_free = memory::bound_free(point, node.sys, config);
-        view.can = self.guest_capabilities(point, node, config, view.cpu.vcpus.get(), most);
+        view.can = self.guest_capabilities(point, node, config, &view, most);
         self.has_spare_vcpus = match (&view.can.vcpus, view.cpu.vcpus.get()) {
             (Capability::Now { most: reach, .. }, Some(vcpus)) => {
                 reach.value().min(most.0.as_f64()) > f64::from(vcpus)
@@ -443,30 +518,46 @@ impl VmTracker {
         }
     }
 
+    /// The capabilities of the VM. Their advice is slow to compute, so they are kept unless the guest has fallen silent.
     fn guest_capabilities(
-        &self,
+        &mut self,
         point: TimePoint,
         node: NodeFacts<'_>,
         config: &VmConfig,
-        vcpus: Option<u32>,
-        most: (Cores, Mib),
+        view: &VmView,
+        (cpu, memory): (Cores, Mib),
     ) -> Capabilities {
+        let inputs = CapabilityInputs {
+            vcpus: view.cpu.vcpus.get(),
+            wish: TargetSize {
+                cpu,
+                memory,
+                host_cpus: node.host_cpus,
+            },
+        };
+        let reports = view
+            .memory
+            .need
+            .value()
+            .is_some_and(|it| !it.includes_cache);
+        let is_steady = reports || self.stamp_time.is_none();
+        if let Some((_, can)) = self
+            .can
+            .as_ref()
+            .filter(|(last, _)| is_steady && *last == inputs)
+        {
+            return can.clone();
+        }
         let answers = self.answers().map(|(_, answers)| answers);
         let running = Running {
-            answers: answers
-                .as_ref()
-                .map(|answers| *answers)
-                .map_err(String::as_str),
-            vcpus,
-            now: point.own,
+            answers: answers.as_ref().copied().map_err(String::as_str),
+            vcpus: inputs.vcpus,
+            now: point.own - self.renewed_by,
             dimm_limits: node.dimm_limits,
         };
-        let wish = TargetSize {
-            cpu: most.0,
-            memory: most.1,
-            host_cpus: node.host_cpus,
-        };
-        capabilities(config, Some(running), wish)
+        let can = capabilities(config, Some(running), inputs.wish);
+        self.can = is_steady.then(|| (inputs, can.clone()));
+        can
     }
 
     fn is_paused(&self) -> bool {
@@ -484,7 +575,7 @@ impl VmTracker {
     /// The last answers of QEMU, or the reason why there are none.
     fn answers(&self) -> Result<(Moment, &Answers), String> {
         match &self.answers {
-            Some((at, Ok(answers))) => Ok((*at, answers)),
+            Some((at, Ok(answers))) => Ok((*at + self.renewed_by, answers)),
             Some((_, Err(why))) => Err(why.clone()),
             None => Err("QEMU was not asked yet".to_owned()),
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use vm_autoscale_cluster::{SharedFiles, virtio_mem_support};
+use vm_autoscale_cluster::SharedFiles;
 use vm_autoscale_model::{
     Actor, AdminLimits, Bound, ConfiguredOptions, CountsOn, CpuMethod, DimmsUndone, FailedPlug,
     GrowthRange, GuestKind, GuestReach, Hindrance, Limits, MemoryAccount, MemoryMethod, Method,
@@ -267,11 +267,6 @@ impl<F: SharedFiles> Adviser<'_, F> {
         let readings = self.inputs.vm()?;
         let maximum = Limits::widest(&wanted, &self.next).memory_max;
         let (mut places, mut driver_obstacle) = (places.clone(), None);
-        if maximum > self.next.memory || wanted.memory.method == MemoryMethod::VirtioMem {
-            let bits = places.here.limits.address_bits;
-            places.virtio_mem = virtio_mem_support(self.inputs.files, &guest.node, bits)
-                .map_err(|why| why.to_string())?;
-        }
         let configured = ConfiguredOptions {
             before_prepare: self.base.before_prepare,
             ..guest.configured

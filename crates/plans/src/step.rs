@@ -8,7 +8,8 @@ use vm_autoscale_preparation::{Change, Circumstances, Repair};
 /// One action on a guest.
 #[derive(Debug, Clone)]
 pub enum Step {
-    /// Revert the pending values that an interrupted change has left, and write down the CPU sizes that it has reached.
+    /// Revert the pending values that an interrupted change has left, write down the CPU sizes that it has reached, and switch QEMU's
+    /// polling of the statistics on.
     FinishInterrupted,
     /// Plug the DIMMs that the agent has unplugged. If `qm` fails, that is only a warning.
     PlugDimms(SetCommand),

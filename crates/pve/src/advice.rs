@@ -9,6 +9,7 @@ mod costs;
 pub mod deflation;
 mod doubt;
 pub mod resize;
+mod start_nodes;
 pub mod terraform;
 mod vcpus;
 mod virtio_mem;

@@ -33,7 +33,7 @@ pub use single::{
     replace_request, save_status, set_size,
 };
 pub use slots::{VcpuSlot, query_vcpu_slots};
-pub use statistics::{GuestStats, Polling};
+pub use statistics::{GuestStats, LastFetch, Polling, READS_AFTER};
 
 /// The usual time limit of one connection to the monitor. Measured on small shared machines: a whole visit takes 1.5 to
 /// 3.5 ms, and 44 ms at the 99th percentile of a busy one. The clients of Proxmox VE wait at least 3 s for the monitor
@@ -86,6 +86,15 @@ pub async fn query_monitor(socket: &Path, limit: Duration) -> Result<Answers, Qm
 /// The answers of the QEMU at `socket` about its memory. A slow QEMU gets up to three visits, see [`borrow_after`].
 pub async fn query_guest_memory(socket: &Path) -> Result<Answers, QmpError> {
     query_guest_memory_with(Questions::default(), socket).await
+}
+
+/// Switches QEMU's polling of the statistics on, which an agent that was killed during a visit can have left off.
+pub async fn resume_polling(socket: &Path) -> Result<(), QmpError> {
+    let questions = Questions {
+        polling: Polling::TurnOn,
+        ..Questions::default()
+    };
+    query_guest_memory_with(questions, socket).await.map(drop)
 }
 
 /// The same as [`query_guest_memory`], with further `questions`.

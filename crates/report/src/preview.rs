@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use super::assess::rightsize_command;
 use super::read_datacenter;
-use vm_autoscale_cluster::{Mounted, OwnedConfig, may_fail_over};
+use vm_autoscale_cluster::{Mounted, OwnedConfig};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_host::pools;
 use vm_autoscale_model::report::{GuestNeed, NeedReport, NoAdvice};
 use vm_autoscale_model::{GuestKind, MemoryAccount, NodeName, Resource, Settings};
-use vm_autoscale_observe::{VmReadings, read_container, start_nodes};
+use vm_autoscale_observe::{VmReadings, read_container};
 use vm_autoscale_plans::{CommandReadings, GuestCommand, Inputs, Needed, Refusal, Rightsize};
 use vm_autoscale_preparation::Resize;
 
@@ -36,7 +36,7 @@ pub async fn preview_rightsize(
             let Ok(guest) = OwnedConfig::read(&files, &node, need.vmid) else {
                 continue;
             };
-            let places = start_nodes(&layout, may_fail_over(&files, guest.vm));
+            let places = files.start_nodes(&node, guest.vm);
             let left_out = |size, memory| {
                 let mut command = Rightsize::new(guest.vm, [Resize::To(size)], true);
                 let plan = command.plan(&Inputs {

@@ -93,3 +93,35 @@ fn a_new_agent_switches_on_the_polling_that_a_killed_one_has_left_off() {
     eventually("the polling is on", || interval(&node, 101) == Some(2));
     assert_eq!(interval(&node, 102), Some(0), "that VM is not managed");
 }
+
+#[test]
+fn a_release_without_the_agent_switches_the_polling_on() {
+    let node = Node::with([can_grow(101)]);
+    agent(&node, "1s").crash();
+    let off = json!({"path": "machine/peripheral/balloon0", "property": INTERVAL, "value": 0});
+    node.monitor(101).get("qom-set", off);
+    node.agent(["release", "101", "--offline"]).succeeded();
+    assert_eq!(interval(&node, 101), Some(2));
+}
+
+#[test]
+fn an_idle_vm_is_left_alone_but_stays_measured_and_a_pause_is_seen_at_once() {
+    let node = Node::with([can_grow(101).up_for(3600.0)]);
+    let daemon = agent(&node, "1s");
+    eventually("the monitor rests", || {
+        node.monitor_requests(|| daemon.await_decisions(12))
+            .is_empty()
+    });
+    let memory = &daemon.state().unwrap()["vms"][0]["memory"];
+    assert!(
+        memory["need"].is_number() && !memory.to_string().contains("unmeasured"),
+        "{memory}"
+    );
+
+    let requests = node.monitor_requests(|| {
+        node.qm(["suspend", "101"]).succeeded();
+        daemon.await_decisions(8);
+    });
+    let asks_for_sizes = |(_, request): &(u32, Value)| request["execute"] == "query-balloon";
+    assert!(requests.iter().any(asks_for_sizes), "{requests:?}");
+}

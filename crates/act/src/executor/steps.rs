@@ -14,7 +14,7 @@ use vm_autoscale_model::{
     GuestKind, LiveSize, Method, Mib, OutcomeCause, ReleaseWarning, Setting, SizeOption, VmId,
 };
 use vm_autoscale_plans::{Step, StepResult, dimms_missing};
-use vm_autoscale_pve::{QemuProcess, VmConfig};
+use vm_autoscale_pve::{QemuProcess, VmConfig, qmp};
 
 impl Executor {
     /// Makes `step`, which was planned for `guest`.
@@ -29,6 +29,8 @@ impl Executor {
             Step::FinishInterrupted => {
                 self.revert_interrupted(vm).await?;
                 self.record_real_cpu(vm).await?;
+                // A stopped guest has no monitor.
+                let _ = qmp::resume_polling(&self.layout.qmp_socket(vm)).await;
             }
             Step::PlugDimms(command) => return self.plug_dimms(guest, command).await,
             Step::Restore(commands) => {

@@ -60,7 +60,7 @@ impl Watch {
             self.now = now;
             for vm in self.visits.to_read(now) {
                 let time = Some(vcpu_time(now - began));
-                self.visits.record_vcpu_time(vm, time, now);
+                self.visits.record_cpu_time(vm, time, now);
             }
             for vm in self.visits.begin(now, |_| true) {
                 let index = vm.get() as usize - 101;
@@ -75,28 +75,56 @@ impl Watch {
 
 #[test]
 fn a_visit_is_due_by_the_time_of_the_vcpus_and_the_available_memory() {
-    let mut watch = Watch::new(&[2048, 3072]);
+    let mut watch = Watch::new(&[1024, 3072]);
     assert_eq!(watch.play(60, millis(5), |_| Duration::ZERO), [0, 0]);
-    // A quarter of 2 GiB lasts for 250 ms of a vCPU, and one of 1 GiB half as long.
-    assert_eq!(watch.play(101, millis(5), |time| time / 10), [40, 80]);
+    // 2 GiB above the reserve last for a second of a vCPU, and a quarter of 1 GiB for an eighth.
+    let counts = watch.play(101, millis(5), |time| time / 10);
+    assert!(matches!(counts[..], [9..=10, 70..=80]), "{counts:?}");
 }
 
 #[test]
-fn the_monitor_is_free_for_at_least_half_of_the_time() {
-    for (takes, most) in [(5, 100), (100, 40), (400, 12)] {
-        let counts = Watch::new(&[3500]).play(10, millis(takes), |time| time * 2);
+fn a_guest_that_only_computes_leaves_the_monitor_free_for_at_least_half_of_the_time() {
+    for (takes, most) in [(5, 40), (100, 40), (400, 12)] {
+        let counts = Watch::new(&[3500]).play(10, millis(takes), |time| time * 8);
         assert!((most * 9 / 10..=most).contains(&counts[0]), "{counts:?}");
     }
 }
 
 #[test]
-fn a_busy_node_spends_its_budget_on_the_fullest_guests_and_forgets_none() {
-    let needs = [[3500; 3].as_slice(), &[1024; 37]].concat();
-    let counts = Watch::new(&needs).play(100, millis(5), |time| time);
-    assert!(counts.iter().sum::<u32>() <= 120 + 30 * 100, "{counts:?}");
-    let (full, others) = counts.split_at(3);
-    assert!(others.iter().all(|count| *count >= 30), "{counts:?}");
-    assert!(full[2] > 3 * others[0], "{counts:?}");
+fn the_visits_of_a_guest_do_not_depend_on_its_neighbours() {
+    let first = |needs: &[u64]| Watch::new(needs).play(20, millis(5), |time| time * 4)[0];
+    let crowd = [[2867].as_slice(), &[3500; 8]].concat();
+    assert_eq!(first(&crowd), first(&[2867]));
+}
+
+#[test]
+fn a_guest_without_its_margin_is_visited_every_second_also_while_it_is_idle() {
+    let counts = Watch::new(&[3700]).play(20, millis(5), |_| Duration::ZERO);
+    assert!(counts[0] >= 20, "{counts:?}");
+}
+
+#[test]
+fn a_guest_is_quiet_until_it_has_run_or_is_stirred_and_for_a_minute_at_most() {
+    let vm = VmId::try_from(101).unwrap();
+    // The CPU time in each second, the second in which a command works on the VM, and the seconds for which it is quiet.
+    for (busy, stirred, quiet) in [(0, 99, 59), (20, 99, 12), (100, 99, 0), (0, 5, 4)] {
+        let Watch { mut visits, .. } = Watch::new(&[2048]);
+        let at = |second: u64| Duration::from_secs(100 + second);
+        visits.record_cpu_time(vm, Some(Duration::ZERO), at(0));
+        visits.record_query(vm, true, at(0));
+        let is_quiet = |second: &u64| {
+            visits.record_cpu_time(vm, Some(millis(busy * second)), at(*second));
+            if *second == stirred {
+                visits.stir(vm, at(*second));
+            }
+            visits.is_quiet(vm, at(*second))
+        };
+        assert_eq!(
+            (1..).take_while(is_quiet).count(),
+            quiet,
+            "{busy} ms, {stirred}"
+        );
+    }
 }
 
 #[test]

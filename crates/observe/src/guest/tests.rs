@@ -6,6 +6,7 @@ fn stats(seconds: u64) -> GuestStats {
     GuestStats {
         last_update: Some(NOW + Duration::from_secs(seconds)),
         fetched: None,
+        digest: 0,
         total: Some(Mib(4000)),
         free: Some(Mib(300)),
         available: Some(Mib(1000)),

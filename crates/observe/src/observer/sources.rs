@@ -85,15 +85,12 @@ impl Observer {
         for vm in vms {
             // The node must confirm the need of a rising guest with a new reading of its memory.
             let all = depth == Depth::Usual
-                && (self.undelivered.is_changed(vm) || self.visits.has_risen(vm));
+                && (self.undelivered.is_changed(vm)
+                    || self.visits.has_risen(vm)
+                    || self.stirred.contains(&vm));
             items.push((vm, if all { Depth::All } else { depth }));
         }
-        let (layout, clock) = (Arc::clone(&self.layout), self.clock);
-        let began = clock.elapsed();
-        let read = move |vm, reader: &mut Reader, depth| {
-            let numbers = reader.read_numbers(&layout, vm, clock.elapsed(), depth);
-            ReaderResult::Numbers(began, depth, Box::new(numbers))
-        };
+        let read = self.read_by_reader();
         let results = self.readers.run(items, read).await;
         let samples = self.add_reader_results(results);
         let numbers = match depth {
@@ -113,22 +110,44 @@ impl Observer {
         numbers
     }
 
-    /// Stores the numbers for a decision and the vCPU times among `results`. Returns the samples of the CPU time.
+    /// The work of a reader that begins now.
+    pub(super) fn read_by_reader(
+        &self,
+    ) -> impl Fn(VmId, &mut Reader, Depth) -> ReaderResult + use<> {
+        let layout = Arc::clone(&self.layout);
+        let clock = self.clock;
+        let began = clock.elapsed();
+        move |vm, reader: &mut Reader, depth| {
+            let numbers = Box::new(reader.read_numbers(&layout, vm, clock.elapsed(), depth));
+            ReaderResult {
+                began,
+                depth,
+                numbers,
+            }
+        }
+    }
+
+    /// Stores the numbers for a decision and the CPU times among `results`. Returns the samples of the CPU time.
     pub(super) fn add_reader_results(
         &mut self,
         results: Results<VmId, ReaderResult>,
     ) -> BTreeMap<VmId, Numbers> {
-        let now = self.clock.elapsed();
         let mut samples = BTreeMap::new();
-        for (vm, result) in results.late.into_iter().chain(results.prompt) {
-            match result {
-                ReaderResult::Numbers(_, Depth::CpuTime, numbers) => {
-                    samples.insert(vm, *numbers);
-                }
-                ReaderResult::Numbers(began, _, numbers) => {
-                    self.undelivered.add_numbers(vm, began, *numbers);
-                }
-                ReaderResult::VcpuTime(time) => self.visits.record_vcpu_time(vm, time, now),
+        for (
+            vm,
+            ReaderResult {
+                began,
+                depth,
+                numbers,
+            },
+        ) in results.late.into_iter().chain(results.prompt)
+        {
+            self.visits
+                .record_cpu_time(vm, numbers.cpu.worked(), numbers.cpu.at);
+            if depth == Depth::CpuTime {
+                samples.insert(vm, *numbers);
+            } else {
+                self.undelivered.add_numbers(vm, began, *numbers);
             }
         }
         samples
@@ -183,11 +202,17 @@ impl Observer {
         self.monitors.wait_for(outdated.collect()).await;
         self.take_answers();
 
+        let point = self.clock.now();
         let mut questions = Vec::new();
         for (vm, numbers) in numbers {
             let Some(process) = process(vm) else { continue };
             let watched = self.watched.entry(*vm).or_default();
-            questions.push(watched.question_of_tick(*vm, &numbers.cpu, process));
+            let is_quiet = self.visits.is_quiet(*vm, point.at)
+                && watched.renew_answers(process.pid, point.own);
+            let question = watched.question_of_tick(*vm, &numbers.cpu, process, point.own);
+            if !is_quiet || question.guest_state == GuestState::Busy {
+                questions.push(question);
+            }
         }
         // A running visit would keep such a question from being asked.
         let busy = questions
@@ -229,13 +254,15 @@ impl Observer {
                     self.failures
                         .extend(failure.map(|why| (Boundary::Monitors, format!("VM {vm}: {why}"))));
                     watched.answered(point, answers);
-                    if is_whole && polling == Polling::Fetch {
+                    if is_whole {
                         need = watched.memory_need(point);
                     }
                 }
             }
             if polling == Polling::Fetch {
                 self.visits.end(vm, need.as_ref(), point.at);
+            } else if is_whole && !is_outdated {
+                self.visits.record_query(vm, need.is_some(), point.at);
             }
         }
     }

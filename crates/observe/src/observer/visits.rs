@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::Observer;
-use crate::reader::{Reader, ReaderResult};
+use crate::reader::Depth;
 use crate::vm::PollingState;
 use vm_autoscale_model::{Plan, Snapshot};
 
@@ -50,8 +50,8 @@ impl Observer {
         if due.is_empty() {
             return false;
         }
-        let items = due.into_iter().map(|vm| (vm, ())).collect();
-        let read = |_, reader: &mut Reader, ()| ReaderResult::VcpuTime(reader.vcpu_time());
+        let items = due.into_iter().map(|vm| (vm, Depth::CpuTime)).collect();
+        let read = self.read_by_reader();
         let results = self.readers.run_some(items, read).await;
         self.add_reader_results(results);
 

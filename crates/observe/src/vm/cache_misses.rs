@@ -56,6 +56,15 @@ impl CacheMisses {
         }
     }
 
+    /// Leaves the counter out of most queries to a guest that is idle at `now`, unless it was reading.
+    pub(crate) fn slow_down(&mut self, now: Moment) {
+        if let Some((at, _)) = self.last
+            && self.rates[1].is_none_or(|rate| rate == Mib::ZERO)
+        {
+            self.is_due = now.since(at) >= SLOWLY_DUE_AFTER;
+        }
+    }
+
     /// Adds the answers that QEMU gave at `now`.
     pub(crate) fn record(&mut self, now: Moment, answers: &Answers, system: GuestSystem) {
         let (Ok(Some(size)), Ok(Some(stats))) = (answers.allocated(), &answers.guest_stats) else {

@@ -51,7 +51,7 @@ impl VmTracker {
         self.sample(time);
         let last = self.threads.as_ref().map_or(time.at, |(then, _)| *then);
         let since = time.at.saturating_sub(last);
-        let share = self.thread_shares(time.at, threads);
+        let share = self.thread_shares(time.at, threads, process.recent_part);
         let qemu_threads = self.qemu_threads(time, share.used);
         // If the threads do not report their waiting time, the time in which at least one of them waited is used.
         let stalled = process.stalled;
@@ -87,8 +87,13 @@ impl VmTracker {
         self.last_usage.record(time.at, &cpu.usage);
     }
 
-    /// The activity of the vCPU threads since the last reading.
-    fn thread_shares(&mut self, at: Duration, threads: &[VcpuThread]) -> ThreadShares {
+    /// The activity of the vCPU threads since the last reading, to which the `recent_part` of their new time belongs.
+    fn thread_shares(
+        &mut self,
+        at: Duration,
+        threads: &[VcpuThread],
+        recent_part: f64,
+    ) -> ThreadShares {
         let Some((then, before)) = self.threads.replace((at, threads.to_vec())) else {
             return ThreadShares::default();
         };
@@ -111,7 +116,7 @@ impl VmTracker {
         let mut total: Duration = threads.iter().map(|thread| thread.time).sum();
         for (before, now) in pairs {
             total = total.saturating_sub(before.time);
-            let used = now.time.saturating_sub(before.time).as_secs_f64() / span;
+            let used = now.time.saturating_sub(before.time).as_secs_f64() * recent_part / span;
             let busiest = shares.busiest.map_or(0.0, Percent::fraction);
             shares.busiest = Some(Percent::from_fraction(busiest.max(used)));
             waited = waited.and_then(|sum| {
@@ -119,10 +124,10 @@ impl VmTracker {
                 Some(sum + waited)
             });
         }
-        shares.used = shares.busiest.map(|_| total);
+        shares.used = shares.busiest.map(|_| total.mul_f64(recent_part));
         shares.waiting = waited
             .filter(|_| shares.busiest.is_some())
-            .map(|waited| Cores::from_f64(waited.as_secs_f64() / span));
+            .map(|waited| Cores::from_f64(waited.as_secs_f64() * recent_part / span));
         shares
     }
 
@@ -196,7 +201,7 @@ mod tests {
                 uptime: Ok(at),
                 threads: vec![thread],
                 stalled: (!has_schedstat).then_some(at / 2),
-                polled: None,
+                recent_part: 1.0,
                 slow: SlowValues {
                     at,
                     limit: Ok(limit),
@@ -212,7 +217,16 @@ mod tests {
             tracker.meter.sample(at, counters);
             point.at = at;
             let stat = Err("not read".into());
-            tracker.fill_cpu(point, &process, &CpuTime { at, stat }, &mut cpu);
+            tracker.fill_cpu(
+                point,
+                &process,
+                &CpuTime {
+                    at,
+                    stat,
+                    polled: None,
+                },
+                &mut cpu,
+            );
         }
         cpu.usage.value().unwrap().clone()
     }
@@ -254,8 +268,15 @@ mod tests {
                 throttled_periods: 0,
                 throttled: Duration::ZERO,
             });
-            let of_vcpus = tracker.thread_shares(at, &threads).used;
-            let own = tracker.qemu_threads(&CpuTime { at, stat }, of_vcpus);
+            let of_vcpus = tracker.thread_shares(at, &threads, 1.0).used;
+            let own = tracker.qemu_threads(
+                &CpuTime {
+                    at,
+                    stat,
+                    polled: None,
+                },
+                of_vcpus,
+            );
             assert_eq!(own, expected.map(Cores::milli), "at {second} s");
         }
     }

@@ -110,12 +110,19 @@ impl VmTracker {
         memory.need = match (allocated, stats) {
             (Ok(allocated), Ok(stats)) => {
                 let given = (allocated, dimms);
-                let need = guest::need(given, &stats, point.own, &mut self.tracker);
+                let need = guest::need(
+                    given,
+                    &stats,
+                    point.own - self.renewed_by,
+                    &mut self.tracker,
+                );
                 memory.killed = self.tracker.kills();
                 memory.offline = dimms.and_then(|dimms| self.tracker.offline(dimms));
                 match need {
                     Reading::Unknown(why) => self.reported_memory(&memory.resident, why),
-                    known => known,
+                    Reading::Known { value, at, source } => {
+                        Reading::known(value, at + self.renewed_by, source)
+                    }
                 }
             }
             (_, Err(why)) | (Err(why), _) => self.reported_memory(&memory.resident, why),

@@ -107,7 +107,7 @@ fn a_guest_that_could_not_be_read_is_not_said_to_be_stopped() {
     assert_eq!(view.cpu.usage, Reading::unknown(why));
 }
 
-/// The seconds of ten at which the visit to a VM asks for its sizes. `change` adapts the VM and its answers.
+/// The seconds of 70 at which the visit to a VM asks for its sizes. `change` adapts the VM and its answers.
 fn seconds_with_sizes(change: fn(&mut VmTracker, &mut Answers)) -> Vec<u64> {
     let start = OwnClock::start().now();
     let mut watched = VmTracker {
@@ -148,12 +148,12 @@ fn seconds_with_sizes(change: fn(&mut VmTracker, &mut Answers)) -> Vec<u64> {
         watched.answered(point, Ok(answers));
         !repeats_sizes
     };
-    (0..10).filter(asks_for_sizes).collect()
+    (0..70).filter(asks_for_sizes).collect()
 }
 
 #[test]
 fn the_sizes_are_read_at_every_visit_only_if_the_statistics_cannot_vouch_for_them() {
-    assert_eq!(seconds_with_sizes(|_, _| {}), [0, 3, 6, 9]);
+    assert_eq!(seconds_with_sizes(|_, _| {}), [0, 60]);
     let changes: [fn(&mut VmTracker, &mut Answers); 5] = [
         |watched, _| watched.tracker = StatsTracker::new(GuestSystem::Windows),
         |watched, _| watched.tracker = StatsTracker::new(GuestSystem::DeflatingLinux),
@@ -165,6 +165,6 @@ fn the_sizes_are_read_at_every_visit_only_if_the_statistics_cannot_vouch_for_the
         },
     ];
     for change in changes {
-        assert_eq!(seconds_with_sizes(change).len(), 10);
+        assert_eq!(seconds_with_sizes(change).len(), 70);
     }
 }

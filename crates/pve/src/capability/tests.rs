@@ -30,6 +30,7 @@ fn answers(base: u64, dimms: u64, silence: Option<u64>) -> Answers {
         repeats_sizes: false,
         guest_stats: Ok(Some(GuestStats {
             fetched: None,
+            digest: 0,
             last_update,
             total: Some(Mib(base + dimms)),
             free: None,

@@ -8,8 +8,9 @@ use serde_json::value::RawValue;
 
 use super::connection::Connection;
 use super::session::Refusal;
-use super::statistics::{self, GuestStats, Polling};
+use super::statistics::{self, GuestStats, LastFetch, Polling};
 use crate::pvesh::word;
+use vm_autoscale_host::clock;
 use vm_autoscale_model::{Mib, VirtioMem, sanitize};
 
 pub type QueryResult<T> = Result<T, String>;
@@ -31,7 +32,8 @@ pub struct Questions {
     pub memory: Option<MemorySize>,
     /// What the visit does to QEMU's polling of the statistics.
     pub polling: Polling,
-    /// The sizes of a guest at rest. While its statistics have the same total, the visit ends after them, and repeats these sizes.
+    pub last_fetch: Option<LastFetch>,
+    /// The sizes of a guest at rest. While its statistics are recent and have the same total, the visit repeats these sizes.
     pub at_rest: Option<AtRest>,
 }
 
@@ -54,15 +56,22 @@ impl Questions {
         halt_polling: false,
         memory: None,
         polling: Polling::Leave,
+        last_fetch: None,
         at_rest: None,
     };
-
-    fn are_only_about_memory(self) -> bool {
-        !self.vcpus && !self.disk_reads && !self.halt_polling
-    }
 }
 
 impl AtRest {
+    /// Whether `stats` show that these sizes still hold. A paused guest sends no new ones.
+    fn is_confirmed_by(self, stats: &GuestStats) -> bool {
+        /// Two polls of QEMU, and the rounding of their time.
+        const RECENT: Duration = Duration::from_secs(5);
+        let is_recent = stats
+            .last_update
+            .is_some_and(|at| clock::now().since(at) <= RECENT);
+        is_recent && stats.total == Some(self.total)
+    }
+
     /// These sizes with new statistics.
     fn with(self, guest_stats: QueryResult<Option<GuestStats>>) -> Answers {
         Answers {
@@ -308,73 +317,74 @@ pub(super) async fn query_memory_size(connection: &mut Connection<'_>) -> QueryR
     with_devices(connection, summary.base).await
 }
 
-/// Sends the queries one after the other.
+/// Sends the queries one after the other. The most important ones are the first, in case that the time is too short for all.
 pub(super) async fn collect(mut connection: Connection<'_>, questions: Questions) -> Answers {
-    // The most important queries are the first, in case that the time is too short for all.
-    let at_rest = questions
-        .at_rest
-        .filter(|_| questions.are_only_about_memory());
-    let (status, guest_stats) = if at_rest.is_some() || questions.polling == Polling::Fetch {
-        let guest_stats = statistics::query(&mut connection, questions.polling).await;
+    let mut answers = about_memory(&mut connection, questions).await;
+    if questions.vcpus {
+        answers.vcpus = parse_answer(connection.next_query("query-cpus-fast", None).await);
+    }
+    answers.cut_off = answers
+        .cut_off
+        .or(connection.is_closed().then_some(CutOff::AtVcpus));
+    if questions.disk_reads {
+        let disks: QueryResult<Vec<Disk>> =
+            parse_answer(connection.next_query("query-blockstats", None).await);
+        let read = disks.as_deref().map(disk_reads);
+        answers.disk_reads = Some(read.map_err(|why| format!("query-blockstats: {why}")));
+    }
+    if questions.halt_polling {
+        let vcpus = connection
+            .next_query("query-stats", Some(HALT_POLLING))
+            .await;
+        answers.halt_polling = Some(parse_answer(vcpus).map(polled_time));
+    }
+    answers
+}
+
+/// The answers about the state of the guest and its memory.
+async fn about_memory(connection: &mut Connection<'_>, questions: Questions) -> Answers {
+    let Questions {
+        polling,
+        last_fetch,
+        at_rest,
+        ..
+    } = questions;
+    let (status, guest_stats) = if at_rest.is_some() || polling == Polling::Fetch {
+        let guest_stats = statistics::query(connection, polling, last_fetch).await;
         if let Some(rest) = at_rest
-            && matches!(&guest_stats, Ok(Some(stats)) if stats.total == Some(rest.total))
+            && matches!(&guest_stats, Ok(Some(stats)) if rest.is_confirmed_by(stats))
         {
             return rest.with(guest_stats);
         }
-        let status = connection.next_query("query-status", None).await;
-        (status, guest_stats)
+        (
+            connection.next_query("query-status", None).await,
+            guest_stats,
+        )
     } else {
         let status = connection.query("query-status", None).await;
-        let guest_stats = statistics::query(&mut connection, questions.polling).await;
-        (status, guest_stats)
+        (
+            status,
+            statistics::query(connection, polling, last_fetch).await,
+        )
     };
     let balloon: QueryResult<Option<Balloon>> =
         unless_no_device(connection.next_query("query-balloon", None).await);
     let total = balloon.as_ref().ok().and_then(|it| it.as_ref()?.max_mem);
     // The balloon and the memory come from one connection, so that no DIMM is plugged between the two answers.
     let memory = match questions.memory {
-        Some(last) if last.virtio_mem.is_some() => with_devices(&mut connection, last.base).await,
+        Some(last) if last.virtio_mem.is_some() => with_devices(connection, last.base).await,
         Some(last) if total == Some(last.total()) => Ok(last),
-        _ => query_memory_size(&mut connection).await,
-    };
-    let cut_off = connection.is_closed().then_some(CutOff::AtMemory);
-    let vcpus = if questions.vcpus {
-        parse_answer(connection.next_query("query-cpus-fast", None).await)
-    } else {
-        Err(VCPUS_NOT_ASKED.to_owned())
-    };
-    let cut_off = cut_off.or(connection.is_closed().then_some(CutOff::AtVcpus));
-    let disks: Option<QueryResult<Vec<Disk>>> = if questions.disk_reads {
-        Some(parse_answer(
-            connection.next_query("query-blockstats", None).await,
-        ))
-    } else {
-        None
-    };
-    let halt_polling = if questions.halt_polling {
-        let vcpus = parse_answer(
-            connection
-                .next_query("query-stats", Some(HALT_POLLING))
-                .await,
-        );
-        Some(vcpus.map(polled_time))
-    } else {
-        None
+        _ => query_memory_size(connection).await,
     };
     Answers {
-        halt_polling,
-        disk_reads: disks.map(|disks| {
-            disks
-                .as_deref()
-                .map(disk_reads)
-                .map_err(|why| format!("query-blockstats: {why}"))
-        }),
         status: parse_answer(status),
-        vcpus,
+        vcpus: Err(VCPUS_NOT_ASKED.to_owned()),
         balloon,
         guest_stats,
         memory,
-        cut_off,
+        disk_reads: None,
+        halt_polling: None,
+        cut_off: connection.is_closed().then_some(CutOff::AtMemory),
         repeats_sizes: false,
     }
 }

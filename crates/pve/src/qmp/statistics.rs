@@ -7,10 +7,10 @@
 //! - Both commands go out in one write, and the connection stays open until both are answered, also after a timeout.
 //! - QEMU drops what it has not read when the agent is killed. The next agent therefore begins with [`Polling::TurnOn`].
 
+use std::hash::{DefaultHasher, Hasher};
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer};
-use serde_json::value::RawValue;
 use tokio::time::{Instant, sleep};
 
 use super::answers::{QueryResult, unless_no_device};
@@ -25,7 +25,9 @@ const POLLING_OFF: &str = r#"{"path":"/machine/peripheral/balloon0","property":"
 const POLLING_ON: &str = r#"{"path":"/machine/peripheral/balloon0","property":"guest-stats-polling-interval","value":2}"#;
 /// The milliseconds after the request at which a fetch reads the statistics, until they have changed. A busy Debian in emulation answered
 /// after 35 ms in the median, 74 ms in nine of ten cases, and 165 ms at most.
-const READS_AFTER: [u64; 5] = [5, 25, 50, 90, 170];
+pub const READS_AFTER: [u64; 3] = [25, 75, 170];
+/// The time after a fetch in which QEMU does not poll by itself.
+const UNPOLLED_FOR: Duration = Duration::from_millis(1500);
 
 /// What a visit does to QEMU's polling of the statistics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -39,6 +41,13 @@ pub enum Polling {
     Fetch,
 }
 
+/// The result of the last fetch, which saves the next one a read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LastFetch {
+    pub began: Instant,
+    pub digest: u64,
+}
+
 /// The statistics that the guest reports through the balloon device (`guest-stats`).
 ///
 /// A value that the guest does not report is `None`. Counters start with the guest.
@@ -48,6 +57,8 @@ pub struct GuestStats {
     pub last_update: Option<Moment>,
     /// The time of the last request that the guest is known to have answered. `last_update` has only whole seconds.
     pub fetched: Option<Moment>,
+    /// A hash of QEMU's whole answer. Any allocation in the guest changes it.
+    pub digest: u64,
     /// The total memory that the guest's kernel manages.
     pub total: Option<Mib>,
     pub free: Option<Mib>,
@@ -92,16 +103,33 @@ impl GuestStats {
 pub(super) async fn query(
     connection: &mut Connection<'_>,
     polling: Polling,
+    last_fetch: Option<LastFetch>,
 ) -> QueryResult<Option<GuestStats>> {
-    let last = connection.next_query("qom-get", Some(STATISTICS)).await;
-    match (polling, last) {
-        (Polling::Fetch, Ok(last)) => fetch(connection, last).await,
-        (Polling::TurnOn, Ok(last)) => {
-            set_polling(connection, &[Some(POLLING_ON)]).await?;
-            parse(Ok(last))
-        }
-        (_, last) => parse(last),
+    if polling == Polling::Fetch
+        && let Some(last) = last_fetch.filter(|last| last.began.elapsed() < UNPOLLED_FOR)
+    {
+        return fetch(connection, last.digest).await;
     }
+    let Some(last) = read(connection).await? else {
+        return Ok(None);
+    };
+    match polling {
+        Polling::Fetch => return fetch(connection, last.digest).await,
+        Polling::TurnOn => set_polling(connection, &[Some(POLLING_ON)]).await?,
+        Polling::Leave => {}
+    }
+    Ok(Some(last))
+}
+
+async fn read(connection: &mut Connection<'_>) -> QueryResult<Option<GuestStats>> {
+    let answer = connection.next_query("qom-get", Some(STATISTICS)).await;
+    let mut hasher = DefaultHasher::new();
+    hasher.write(answer.as_ref().map_or("", |it| it.get()).as_bytes());
+    let raw: Option<RawStats> = unless_no_device(answer)?;
+    Ok(raw.map(|raw| GuestStats {
+        digest: hasher.finish(),
+        ..raw.into()
+    }))
 }
 
 /// Sends these intervals. A refusal is no error: the guest is then read as QEMU polls it.
@@ -113,14 +141,12 @@ async fn set_polling(connection: &mut Connection<'_>, values: &[Option<&str>]) -
     }
 }
 
-/// Asks the guest, and reads its statistics until they differ from the `last` ones.
-async fn fetch(
-    connection: &mut Connection<'_>,
-    last: Box<RawValue>,
-) -> QueryResult<Option<GuestStats>> {
+/// Asks the guest, and reads its statistics until they differ from those with the digest `last`.
+async fn fetch(connection: &mut Connection<'_>, last: u64) -> QueryResult<Option<GuestStats>> {
     let fetched = Some(clock::now());
     let asked = Instant::now();
     set_polling(connection, &[Some(POLLING_OFF), Some(POLLING_ON)]).await?;
+    let mut stats = None;
     for millis in READS_AFTER {
         let wait = Duration::from_millis(millis).checked_sub(asked.elapsed());
         // A slow monitor has used up this wait. It gets fewer reads, but always the last one.
@@ -128,18 +154,13 @@ async fn fetch(
             continue;
         }
         sleep(wait.unwrap_or_default()).await;
-        let answer = connection.next_query("qom-get", Some(STATISTICS)).await;
-        if !answer.as_ref().is_ok_and(|it| it.get() == last.get()) {
-            return Ok(parse(answer)?.map(|stats| GuestStats { fetched, ..stats }));
+        stats = read(connection).await?;
+        if stats.as_ref().is_none_or(|stats| stats.digest != last) {
+            return Ok(stats.map(|stats| GuestStats { fetched, ..stats }));
         }
     }
     // The guest has allocated nothing, or its answer is late. The next visit reads a late answer.
-    parse(Ok(last))
-}
-
-fn parse(answer: Result<Box<RawValue>, Refusal>) -> QueryResult<Option<GuestStats>> {
-    let raw: Option<RawStats> = unless_no_device(answer)?;
-    Ok(raw.map(GuestStats::from))
+    Ok(stats)
 }
 
 /// The format of `guest-stats`.
@@ -192,6 +213,7 @@ impl From<RawStats> for GuestStats {
             last_update: has_reported
                 .then(|| Moment::from_millis(raw.last_update.saturating_mul(1000))),
             fetched: None,
+            digest: 0,
             total: stats.stat_total_memory.mib(),
             free: stats.stat_free_memory.mib(),
             available: stats.stat_available_memory.mib(),

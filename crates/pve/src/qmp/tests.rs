@@ -440,8 +440,16 @@ async fn disk_reads_are_the_sum_of_all_disks_and_their_failure_keeps_the_other_a
     assert!(answers.guest_stats.is_ok() && answers.memory.is_ok());
 }
 
+/// The recorded statistics, as if the guest had sent them `seconds` ago.
+fn statistics_of_age(seconds: i64) -> Value {
+    let mut line: Value = serde_json::from_str(&recorded_101()[2]).unwrap();
+    line["return"]["last-update"] =
+        json!(vm_autoscale_host::clock::now().as_millis() / 1000 - seconds);
+    line
+}
+
 #[tokio::test]
-async fn a_guest_at_rest_is_asked_for_its_sizes_only_if_its_total_changes() {
+async fn a_guest_at_rest_is_asked_for_its_sizes_only_if_its_total_changes_or_it_falls_silent() {
     let first = monitor(&greeting(), recorded_101());
     let mut questions = Questions {
         memory: Some(MemorySize {
@@ -455,23 +463,25 @@ async fn a_guest_at_rest_is_asked_for_its_sizes_only_if_its_total_changes() {
         .await
         .unwrap();
     questions.at_rest = whole.at_rest();
-    for (total, asked) in [
-        (None, &["qom-get"][..]),
-        (Some(1 << 30), &["qom-get", "query-status", "query-balloon"]),
+    let all = &["qom-get", "query-status", "query-balloon"][..];
+    for (total, age, asked) in [
+        (None, 1, &all[..1]),
+        (Some(1 << 30), 1, all),
+        (None, 60, all),
     ] {
         let mut script = recorded_101();
         script.swap(1, 2);
+        let mut line = statistics_of_age(age);
         if let Some(total) = total {
-            let mut line: Value = serde_json::from_str(&script[1]).unwrap();
             line["return"]["stats"]["stat-total-memory"] = json!(total);
-            script[1] = answer(&line);
         }
+        script[1] = answer(&line);
         let monitor = monitor(&greeting(), script);
         let answers = query_monitor_for(questions, &monitor.socket, LONG)
             .await
             .unwrap();
         assert_eq!(monitor.asked.await.unwrap()[1..], *asked);
-        assert_eq!(answers.repeats_sizes, total.is_none());
+        assert_eq!(answers.repeats_sizes, asked != all);
         assert_eq!(
             (answers.allocated(), &answers.status),
             (whole.allocated(), &whole.status)
@@ -480,19 +490,23 @@ async fn a_guest_at_rest_is_asked_for_its_sizes_only_if_its_total_changes() {
 }
 
 /// The answers to a fetch from a guest at rest, whose statistics have changed at each of the `reads` for which that is true.
-async fn fetch(reads: &[bool]) -> (Answers, Vec<String>) {
+async fn fetch(reads: &[bool], last_fetch: Option<LastFetch>) -> (Answers, Vec<String>) {
     let first = monitor(&greeting(), recorded_101());
     let whole = query_monitor(&first.socket, LONG).await.unwrap();
     let questions = Questions {
         polling: Polling::Fetch,
         at_rest: whole.at_rest(),
+        last_fetch,
         ..Questions::default()
     };
-    let old = recorded_101().swap_remove(2);
-    let mut new: Value = serde_json::from_str(&old).unwrap();
+    let mut new = statistics_of_age(0);
+    let old = answer(&new);
     new["return"]["stats"]["stat-available-memory"] = json!(1 << 20);
     let done = answer(&json!({"return": {}}));
     let mut script = vec![done.clone(), old.clone(), done.clone(), done];
+    if last_fetch.is_some() {
+        script.remove(1);
+    }
     for is_new in reads {
         script.push(if *is_new { answer(&new) } else { old.clone() });
     }
@@ -503,14 +517,22 @@ async fn fetch(reads: &[bool]) -> (Answers, Vec<String>) {
 
 #[tokio::test]
 async fn a_fetch_reads_until_the_statistics_change() {
-    let (answers, asked) = fetch(&[true]).await;
+    let (answers, asked) = fetch(&[true], None).await;
     assert_eq!(asked[1..], ["qom-get", "qom-set", "qom-set", "qom-get"]);
     let stats = answers.guest_stats.unwrap().unwrap();
     assert_eq!(stats.available, Some(Mib(1)));
     assert!(stats.fetched.is_some());
 
-    let (answers, asked) = fetch(&[false; 5]).await;
-    assert!((5..=9).contains(&asked.len()), "{asked:?}");
+    let last = LastFetch {
+        began: Instant::now(),
+        digest: stats.digest,
+    };
+    let (answers, asked) = fetch(&[false], Some(last)).await;
+    assert_eq!(asked[1..], ["qom-set", "qom-set", "qom-get"]);
+    assert!(answers.guest_stats.unwrap().unwrap().fetched.is_some());
+
+    let (answers, asked) = fetch(&[false; 3], None).await;
+    assert!((5..=7).contains(&asked.len()), "{asked:?}");
     assert_eq!(answers.guest_stats.unwrap().unwrap().fetched, None);
 }
 

@@ -132,7 +132,7 @@ impl Observer {
                     if self.visits.has_risen(vm_id(id)) {
                         watch.resident = None;
                     }
-                    watch.view(world, vm, settings, since)
+                    watch.view(world, vm, settings, since, &mut self.visits)
                 };
                 view.running_changes = changes(view.id);
                 vms.insert(view.id, view);
@@ -255,7 +255,7 @@ fn add_other(host: &mut HostView, unselected: &mut Unselected, vm: &Vm<'_>, qemu
 
 impl Watch {
     /// Queries the monitor and reads the control group, if they are due.
-    fn update(&mut self, world: &World<'_>, vm: &Vm<'_>, qemu: &Qemu) {
+    fn update(&mut self, world: &World<'_>, vm: &Vm<'_>, qemu: &Qemu, visits: &mut Visits) {
         let now = world.now;
         if self.started != Some(qemu.started) {
             *self = Self {
@@ -276,8 +276,30 @@ impl Watch {
                     (true, false) => SHORT_INTERVAL,
                 }
         });
+        let id = vm_id(vm.guest.id);
+        visits.record_cpu_time(id, Some(self.vcpu_time(qemu, world)), world.elapsed());
+        if self
+            .outline
+            .as_ref()
+            .is_some_and(|(text, ..)| *text != vm.text)
+        {
+            visits.stir(id, world.elapsed());
+        }
         if is_due {
-            self.query(vm.guest, qemu, now, world.moment());
+            match &mut self.answers {
+                Some((at, ..)) if visits.is_quiet(id, world.elapsed()) => {
+                    let renewed_by = span(now - 2).saturating_sub(span(*at));
+                    *at = (*at).max(now - 2);
+                    if let Some(Reading::Known { at, .. }) = &mut self.need {
+                        *at = *at + renewed_by;
+                    }
+                }
+                _ => {
+                    self.query(vm.guest, qemu, now, world.moment());
+                    let has_statistics = self.need.as_ref().and_then(Reading::value).is_some();
+                    visits.record_query(id, has_statistics, world.elapsed());
+                }
+            }
         }
         if self.resident.is_none_or(|(at, _)| now - at >= READ_EVERY) {
             self.resident = Some((now, qemu.resident));
@@ -310,12 +332,13 @@ impl Watch {
         vm: &Vm<'_>,
         settings: &Settings,
         since: Duration,
+        visits: &mut Visits,
     ) -> VmView {
         let now = world.now;
         let Some(qemu) = running(vm, now) else {
             return stopped(vm);
         };
-        self.update(world, vm, qemu);
+        self.update(world, vm, qemu, visits);
         let ((asked, actual, statistics), (read, resident)) =
             self.answers.zip(self.resident).unwrap();
         let reports = statistics.is_some();

@@ -7,7 +7,7 @@
 //! by a pattern. A quarter of the chains of jobs end with a paused or stopped agent, and in some the admin releases the growing guest.
 //!
 //! Some nodes have a written `host.max_memory`, a small VM that auto-ballooning holds at its minimum, or a VM with passthrough that
-//! starts on demand after the jobs.
+//! starts on demand after the jobs. On some, the neighbours of a job keep all their vCPUs busy.
 
 use fastrand::Rng;
 
@@ -65,6 +65,9 @@ pub fn ordinary_day(seed: u64) -> Day {
         draw.small_auto_ballooned_vm();
     }
     draw.day.max_memory = draw.chance(20).then_some(90);
+    if draw.chance(40) {
+        draw.busy_neighbours(&chains);
+    }
     draw.day.memory = draw.memory(None) * (100 + spare) / 100;
     draw.day.events.sort_by_key(|event| event.at);
     draw.day
@@ -85,6 +88,22 @@ impl Draw {
             if self.chance(15) {
                 self.order(job.peaks + 10, job.vm, Command::Release);
                 self.order(job.ends + 1200, job.vm, Command::Manage);
+            }
+        }
+    }
+
+    /// All other VMs compute on all their vCPUs around the last job of each chain.
+    fn busy_neighbours(&mut self, chains: &[LastJob]) {
+        for job in chains {
+            for guest in self.guests_where(|guest| guest.id != job.vm && !guest.is_container()) {
+                let at = job.peaks.saturating_sub(200);
+                self.add(
+                    at,
+                    What::Busy {
+                        vm: guest.id,
+                        lasts: 300,
+                    },
+                );
             }
         }
     }

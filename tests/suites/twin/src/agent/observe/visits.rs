@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use vm_autoscale_model::visits::VCPU_TOUCHES;
 use vm_autoscale_model::{Moment, Plan, Reading, Snapshot, VmId};
+use vm_autoscale_pve::qmp::READS_AFTER;
 
 use super::{Observer, Watch};
 use crate::world::{Qemu, SLICE, Statistics, World, answer_delay, vm_id};
 
-/// The milliseconds after its request at which the agent reads a guest's answer (qmp/statistics.rs).
-const READS_AFTER: [u32; 5] = [5, 25, 50, 90, 170];
+/// The fraction of a core that a guest needs while it reads from its disks.
+const READING: f64 = 0.06;
 
 /// A visit that waits for the guest.
 #[derive(Debug, Clone, Copy)]
@@ -88,7 +89,7 @@ impl Observer {
             let time = qemu
                 .zip(watch)
                 .map(|(qemu, watch)| watch.vcpu_time(qemu, world));
-            self.visits.record_vcpu_time(vm, time, elapsed);
+            self.visits.record_cpu_time(vm, time, elapsed);
         }
         let began = world.moment();
         let now = world.now;
@@ -99,13 +100,13 @@ impl Observer {
             let delay = answer_delay(watch.visits + vm.get() + now);
             let read = READS_AFTER
                 .into_iter()
-                .find(|after| *after >= delay)
+                .find(|after| *after >= delay.into())
                 .unwrap();
             let vm = world.vm_mut(vm.get());
             watch.visit = Some(Visit {
                 began,
                 // The decision and the request for the plug follow in the same slice, so that must have the time for them.
-                ends: began + Duration::from_millis((read + SLICE).into()),
+                ends: began + Duration::from_millis(read + u64::from(SLICE)),
                 statistics: vm.qemu.as_mut().and_then(|qemu| qemu.fetch(vm.guest, now)),
                 is_outdated: false,
             });
@@ -115,11 +116,18 @@ impl Observer {
 
 impl Watch {
     /// The least time for which the vCPUs can have run. A guest that runs for longer only gets more visits.
-    fn vcpu_time(&mut self, qemu: &Qemu, world: &World<'_>) -> Duration {
+    pub(super) fn vcpu_time(&mut self, qemu: &Qemu, world: &World<'_>) -> Duration {
         let (read_at, busy) = &mut self.busy_time;
         let since = world.elapsed() - std::mem::replace(read_at, world.elapsed());
         if world.now < qemu.programs.busy_until {
             *busy += since * qemu.online;
+        }
+        if qemu
+            .programs
+            .disk_reads(qemu.cache)
+            .is_some_and(|read| read > 0)
+        {
+            *busy += since.mul_f64(READING);
         }
         *busy + Duration::from_secs_f64(qemu.touched as f64 / VCPU_TOUCHES)
     }
