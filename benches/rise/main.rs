@@ -25,8 +25,9 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
+use vm_autoscale_support::container::Ct;
 use vm_autoscale_support::scenario::Curve;
-use vm_autoscale_support::{Ct, Node, Vm, eventually_within, pause, programs};
+use vm_autoscale_support::{Node, Vm, eventually_within, pause, programs};
 
 /// The range of the README for all VMs.
 const FILE: &str = "\

@@ -545,11 +545,10 @@ impl Agent {
         commands::close(self);
         self.services.close();
         let has_grown_guest = self.changes.safeguards.killed_first.values().any(|it| *it);
-        let was_busy = !self.activity().changes().is_empty();
         let mut reduced = self.changes.return_what_fits(&self.inputs.observer);
         self.finish(super::STOP_WITHIN).await;
-        // A running change has hidden its guest's unused growth, and reduced guests can get what the grown ones have given up.
-        if has_grown_guest && (was_busy || !reduced.is_empty()) {
+        // A change has hidden its guest's unused growth from the last plan, and reduced guests can get what the grown ones have given up.
+        if has_grown_guest {
             let (_, plan) = self.decide().await;
             self.changes.live = plan.live;
             self.changes.safeguards = plan.safeguards;

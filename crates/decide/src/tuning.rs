@@ -138,6 +138,8 @@ pub(crate) struct Tuning {
     pub(crate) slack: Factor,
     /// The part of the buffer that growth leaves free if no VM can give more. The rest saves a job, which matters more.
     pub(crate) buffer_beside_growth: Factor,
+    /// The part of its margin that a VM keeps when the only other memory is that of a job. Memory pressure begins at a half.
+    pub(crate) margin_beside_growth: Factor,
     /// The configured sizes of the VMs plus their growth may be this multiple of the node's memory for them. The agent takes that much
     /// back in time on the days of docs/dev/measurements.md.
     pub(crate) most_with_growth: Factor,
@@ -249,6 +251,7 @@ pub(crate) const TUNING: Tuning = Tuning {
     buffer_range: (Mib(256), Mib::gib(16)),
     slack: Factor(0.25),
     buffer_beside_growth: Factor(0.25),
+    margin_beside_growth: Factor(0.56),
     most_with_growth: Factor(1.2),
     clearly_available: Factor(0.2),
     usage_goes_on: Factor(3.0),

@@ -25,14 +25,15 @@ use std::time::Duration;
 
 use crate::ticks::SHORT_INTERVAL;
 use crate::{
-    Amount, MemoryNeed, Mib, Plan, Power, Snapshot, VirtioMem, VmId, VmView, memory_margin,
+    Amount, GrowthLimit, MemoryNeed, Mib, Plan, Power, Reason, Resource, Snapshot, VirtioMem, VmId,
+    VmView, memory_margin,
 };
 
 /// The MiB that a guest is taken to touch in a second, which is about the speed of one vCPU on KVM. A faster rise is seen later.
 pub const VCPU_TOUCHES: f64 = 2048.0;
 /// A visit is due when the guest can have used all available memory but this. It must last for the answer, the decision and the plug.
 const RESERVE: Mib = Mib::gib(1);
-/// A guest that has hardly more can use this fraction of it.
+/// A guest that has hardly more, or whose memory moves, can use this fraction of it.
 const VISIT_AFTER: f64 = 0.25;
 /// A decision is due when the need has risen since the last one by this fraction of what the guest has left.
 const DECIDE_AFTER: f64 = 0.25;
@@ -75,6 +76,8 @@ struct Guest {
     decided_need: Option<Mib>,
     /// The size to which the changes of that decision and of earlier ones lead; zero if its memory is not being changed.
     target: Mib,
+    /// Whether the node had too little for it then. The next decision can take that from a grown guest.
+    was_refused: bool,
     /// Whether a visit has seen a rise since then.
     has_risen: bool,
     /// The need and the sizes at their last move, and the time until which the guest counts as moving.
@@ -112,6 +115,16 @@ impl Visits {
                 ..Guest::default()
             });
             guest.can_grow = plan.watched.contains(&vm.id);
+            guest.was_refused = plan.verdict(vm.id, Resource::Memory).is_some_and(|it| {
+                matches!(
+                    it.reason,
+                    Reason::HostFull { .. }
+                        | Reason::CutShort {
+                            by: GrowthLimit::Node,
+                            ..
+                        }
+                )
+            });
             guest.follow(vm, now);
         }
         for change in &plan.changes {
@@ -324,14 +337,16 @@ impl Guest {
         let step = need.need.saturating_sub(decided);
         // Memory that is on its way counts, because a higher target makes no balloon faster.
         let left = available.max(self.target.saturating_sub(need.need));
-        step >= NOISE && step.as_f64() >= left.as_f64() * DECIDE_AFTER
+        step >= NOISE && (self.was_refused || step.as_f64() >= left.as_f64() * DECIDE_AFTER)
     }
 
     /// The CPU time until the next visit; `None` for a guest that is visited every second instead.
     fn until_visit(&self) -> Option<Duration> {
         let (available, _) = self.available.zip(self.cpu_time)?;
-        let beyond_reserve = available.saturating_sub(RESERVE).as_f64();
-        let may_use = beyond_reserve.max(available.as_f64() * VISIT_AFTER);
+        let mut may_use = available.as_f64() * VISIT_AFTER;
+        if self.read_at >= self.moves_until {
+            may_use = may_use.max(available.saturating_sub(RESERVE).as_f64());
+        }
         let allowed = Duration::from_secs_f64(may_use / VCPU_TOUCHES).max(LEAST_CPU_TIME);
         Some(allowed.saturating_sub(self.unseen.unwrap_or(Duration::MAX)))
     }

@@ -3,7 +3,7 @@
 use crate::support;
 
 use support::scenario::{Curve, OtherSpec, Ramp, Scenario};
-use support::{Node, Vm, eventually};
+use support::{GIVES_BACK, Node, QUICK, Vm, eventually};
 
 const CONFIG: &str = "\
 profiles:
@@ -118,14 +118,13 @@ fn a_pause_and_a_stop_restore_auto_ballooning_only_on_a_node_that_needs_it() {
             Vm::stock(id)
                 .tags("autoscale")
                 .memory(OWN)
-                .balloon(2048)
-                .uses_memory(1000.0)
+                .balloon(2048).uses_memory(300.0)
         };
         let node = Node::shaped(
             |it| it.node.memory_mib = node_gib * 1024,
             [101, 102, 103].map(vm),
         );
-        node.write_config("profiles: {default: {watch_first: 0s, shrink: always, policy: threshold, threshold: {stabilization: {down: 0s}}}}\n");
+        node.write_config(&format!("{QUICK}{GIVES_BACK}"));
         let minimums = || {
             (101..=103)
                 .filter(|id| node.conf(*id).contains("\nballoon: 2048"))

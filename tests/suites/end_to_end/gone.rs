@@ -127,7 +127,7 @@ fn no_command_takes_needed_memory_from_a_vm_after_its_release() {
     eventually("the agent gives it more", || {
         node.vm(101).balloon_mib > 3900
     });
-    let release = node.agent(["release", "101"]);
+    let release = node.agent(["release", "101", "--force"]);
     assert!(
         release.code == Some(3) && release.stdout.contains("is not reduced to 2 GiB"),
         "{release:?}"

@@ -43,6 +43,8 @@ pub(crate) fn grown(vm: Vm, mib: f64) -> (Node, Daemon) {
     let daemon = node.with_virtio_mem();
     node.await_test_of_virtio_mem();
     node.rise_to(mib);
+    // A fall right after a fast rise would look like an OOM kill.
+    daemon.await_decisions(3);
     (node, daemon)
 }
 

@@ -154,7 +154,7 @@ fn the_range_line_says_what_the_node_can_back_until_the_neighbour_has_a_range() 
     let daemon = node.daemon();
     let line = |state: &serde_json::Value| state["vms"][0]["ranges"].to_string();
     daemon.eventually("the line names the step", |state| {
-        line(state).contains("of the 4 GiB that you allow, because the node has no more to spare. Select the other VMs and give them `memory: {min: 50%}`")
+        line(state).contains("of the 4 GiB that you allow, because the node has no more to spare. To get more, select the other VMs and give them `memory: {min: 50%}`")
     });
     node.agent(["manage", "--all", "--min-memory", "50%"])
         .succeeded();

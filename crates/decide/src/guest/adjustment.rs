@@ -12,6 +12,7 @@ use super::methods::UsableMethod;
 use super::need::Need;
 use super::range::Range;
 use super::{Evaluation, live};
+use crate::gates;
 use crate::learned::{Learned, ManualEditHold};
 use crate::readings::{is_starting, pending_growth, pending_release};
 use crate::tuning::TUNING;
@@ -28,7 +29,9 @@ pub(crate) struct Adjustment {
     pub(crate) in_use: Size,
     /// The part of that size which the guest keeps while another one waits for memory.
     pub(crate) keeps: Size,
-    /// The part of that size without which the guest loses a program: its need and its margin.
+    /// The part of that size for its need and its margin.
+    pub(crate) with_margin: Size,
+    /// The part of that size without which the guest is under memory pressure, or loses a program.
     pub(crate) used: Size,
     /// The size for the peak of the last hours. The rest is idle.
     pub(crate) peak_size: Size,
@@ -100,6 +103,10 @@ impl Evaluation<'_> {
             |size| (range.stop_for(method, size)).max(method.valid_sizes.stop_at_least(ahead));
         let is_calm = floor > Size::ZERO && enough < Size::INFINITE;
         let only_need = stop(enough.min(floor + Size::from(TUNING.above_margin) * 0.5));
+        let used = match self.size_beside_growth(vm, method, learned) {
+            Some(size) => range.stop_for(method, size).min(only_need),
+            None => only_need,
+        };
         // Below the reserve, the node's OOM killer is about to end a VM. A guest that does not grow then keeps only its need.
         let in_use = if self.node.is_below_reserve && is_calm {
             only_need
@@ -120,9 +127,9 @@ impl Evaluation<'_> {
             // Up to its configured size, a container counts with its usage, so a lower limit frees nothing.
             (GuestKind::Lxc, Resource::Memory) => keeps.max(configured),
             (GuestKind::Lxc, Resource::Cpu) => Size::INFINITE,
-            // The headroom and the recent peak of a VM with a range go before the growth that another guest uses.
+            // The headroom, the recent peak and half of the margin of a VM with a range go before the growth that another guest uses.
             _ if yields_used && is_calm && self.has_range && self.node.has_growth => {
-                keeps.min(configured).min(only_need.max(need.promised()))
+                keeps.min(configured).min(used.max(need.promised()))
             }
             _ if yields_used => keeps.min(configured),
             _ => keeps,
@@ -190,7 +197,8 @@ impl Evaluation<'_> {
             least: if can_shrink { least } else { current },
             in_use,
             keeps,
-            used: stop(floor).min(keeps),
+            with_margin: only_need.min(keeps),
+            used: used.min(keeps),
             peak_size: stop(need.peak_size.max(enough)),
             configured,
             pvestatd_size,
@@ -203,6 +211,26 @@ impl Evaluation<'_> {
             uses_cache: state.keep_cache_until.is_some(),
             ..Adjustment::fixed(vm, method, current)
         })
+    }
+
+    /// The size that a resting VM keeps rather than that any guest loses growth in use: just enough to be free of memory pressure.
+    /// `None` if the VM keeps its whole margin.
+    pub(super) fn size_beside_growth(
+        &self,
+        vm: &VmView,
+        method: &UsableMethod,
+        learned: &Learned,
+    ) -> Option<Size> {
+        let need = vm.memory.need.value()?;
+        let yields = self.has_range
+            && self.node.has_growth
+            && method.method.moves_balloon()
+            && !vm.memory.balloon.deflates_on_oom
+            && !need.includes_cache
+            && !gates::is_under_pressure(vm, need)
+            && !self.rises(vm, learned);
+        let free = Size::from(gates::margin(vm, need.need)) * TUNING.margin_beside_growth;
+        yields.then(|| method.valid_sizes.stop_at_least(free + need.need.into()))
     }
 
     /// The size that a pause or a rise of the guest keeps from the node. Growth is not protected on a node that is running out of memory.
@@ -377,6 +405,7 @@ impl Adjustment {
             current,
             in_use: current,
             keeps: current,
+            with_margin: current,
             used: current,
             configured: method.configured_size(vm),
             peak_size: current,

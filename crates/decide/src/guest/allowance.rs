@@ -228,6 +228,10 @@ impl Evaluation<'_> {
             was_refused: state.was_refused(self.now),
             ..below_configured_size(vm, &method, need)
         };
+        // The rest of its margin must not cost another guest its job.
+        if self.size_beside_growth(vm, &method, learned).is_some() {
+            allowed.scale_up.needed = Size::ZERO;
+        }
         allowed.offer = Offer {
             resting_size,
             without_unused_growth: self.without_unused_growth(vm, present, &range, need, learned),

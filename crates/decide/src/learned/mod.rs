@@ -225,17 +225,17 @@ impl Learned {
         (self.was_reduced.get(&resource)).is_some_and(|at| now.since(*at) < span)
     }
 
-    /// Whether a guest has just needed memory that the node did not have.
+    /// Whether a guest has needed memory that the node did not have, `during` these times.
     pub(super) fn has_waited(
         &self,
-        now: Moment,
+        during: std::ops::RangeInclusive<Moment>,
         time: impl Fn(&ResourceLearned) -> Option<Moment>,
     ) -> bool {
         let mut waits = self
             .vms
             .keys()
             .filter_map(|vm| time(self.state(*vm, Resource::Memory)));
-        waits.any(|at| at <= now && now.since(at) <= TUNING.still_waits)
+        waits.any(|at| during.contains(&at))
     }
 
     /// Stores the `memory` for managed VMs. Returns how far it has fallen since a decision of the last two seconds.

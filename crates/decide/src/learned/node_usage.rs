@@ -27,6 +27,11 @@ impl NodeUsage {
         self.risen = (self.risen + step).min(speed * recent.as_secs_f64());
     }
 
+    /// See [`Rise::read_before`].
+    pub(crate) fn read_before(&self, read: Moment) -> Moment {
+        self.rise.read_before(read)
+    }
+
     /// The memory that the rise takes before a balloon can react.
     pub(crate) fn lead(&self) -> Size {
         self.rise.lead()

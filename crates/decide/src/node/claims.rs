@@ -17,7 +17,8 @@ pub(super) enum Rank {
     BallooningTarget,
     /// The growth that programs use. The largest growth of the lowest priority comes last, so that a shortage ends only one job.
     UsedGrowth(Reverse<u32>, Mib),
-    /// The headroom of a VM with a range, which otherwise belongs to its present need.
+    /// The rest of the margin of a VM with a range, and then its headroom. Without growth, both belong to its present need.
+    Margin,
     Headroom,
     /// The peaks of the last minutes.
     Recent,
@@ -110,7 +111,7 @@ struct Claim {
     /// The size that the guest keeps in any case.
     least: Size,
     /// The further memory that it asks for with each rank.
-    parts: [(Rank, Size); 10],
+    parts: [(Rank, Size); 11],
 }
 
 impl Claim {
@@ -167,6 +168,7 @@ impl Claim {
                 Rank::UsedGrowth(priority, used_growth.to_mib()),
                 with_used_growth,
             ),
+            (Rank::Margin, adjustment.with_margin),
             (Rank::Headroom, adjustment.keeps.min(adjustment.configured)),
             first,
             second,

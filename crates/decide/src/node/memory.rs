@@ -92,7 +92,7 @@ pub(crate) struct NodeMemory {
     /// See [`MemoryAccount`].
     sizes: BTreeMap<VmId, Mib>,
     shrinking: BTreeMap<VmId, Mib>,
-    just_stopped: Mib,
+    pub(super) just_stopped: Mib,
     peaks: BTreeMap<VmId, Mib>,
     stopped: BTreeMap<VmId, Mib>,
     /// The largest stopped VM that takes all of its memory at its start.
@@ -252,6 +252,11 @@ impl NodeMemory {
         };
         let used = Size::from(snapshot.host.memory_total) - reported;
         learned.node_usage.record(used, read);
+        // Ticks can be far apart.
+        let lately = learned
+            .node_usage
+            .read_before(read)
+            .min(now - TUNING.still_waits);
         let terms = Terms::new(snapshot, limits, reported, learned, now);
 
         Ok(Self {
@@ -274,8 +279,9 @@ impl NodeMemory {
             largest_pinned: largest_pinned(snapshot).into(),
             missed_by_auto_ballooned: terms.missed_by_auto_ballooned(),
             displaces_auto_ballooned: terms.displaces_auto_ballooned(),
-            has_waiting_need: learned.has_waited(now, |state| state.waited),
-            has_refused_rise: learned.has_waited(now, |state| state.waited_within_size),
+            has_waiting_need: learned
+                .has_waited(now - TUNING.still_waits..=now, |state| state.waited),
+            has_refused_rise: learned.has_waited(lately..=now, |state| state.waited_within_size),
             is_paused: snapshot.cluster.pause.is_some(),
             rounding: terms.rounding(),
             of_others: terms.of_others(),
@@ -396,10 +402,12 @@ impl NodeMemory {
         (self.above_target_without_growth < self.auto_ballooned.above_minimum.into()).then_some(vm)
     }
 
-    /// The memory above the reserve that growth leaves free, so that pvestatd shrinks no VM for it.
+    /// The memory above the reserve that growth leaves free, so that pvestatd shrinks no VM for it. It includes the slack, because
+    /// pvestatd tolerates none.
     fn for_auto_ballooned(&self) -> Size {
-        self.protected_vm()
-            .map_or(Size::ZERO, |_| self.at_pvestatd_target.max(Size::ZERO))
+        self.protected_vm().map_or(Size::ZERO, |_| {
+            (self.at_pvestatd_target + self.slack()).max(Size::ZERO)
+        })
     }
 
     /// The same as long as pvestatd can still take memory from those VMs.

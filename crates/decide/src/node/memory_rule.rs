@@ -107,7 +107,13 @@ pub(crate) fn apply(grants: &mut [&mut Grant], memory: &mut NodeMemory) {
     };
     let division = divide(&mut guests, &floors, free, &kept_free, within_bound);
     let kept = division.share_of(&kept_free);
-    let spare = memory.spare() - kept;
+    // A VM that has only just stopped may be in a power cycle. If page caches had its memory by then, a job would pay for its start.
+    let for_start = if has_growth {
+        memory.just_stopped.into()
+    } else {
+        Size::ZERO
+    };
+    let spare = memory.spare() - kept - for_start;
 
     // A guest that has opted out gets the memory that is set aside. Other guests are to free it again, but their excess can be too
     // small to be worth a change, so the guest could wait for ever.

@@ -92,7 +92,10 @@ fn a_vm_without_a_range_gives_nothing_for_growth() {
     assert_eq!(node.sizes()[1..], [16 * GIB, 24 * GIB]);
     let account = node.step().account.unwrap();
     assert!(account.counts_on.obstacle.has_vms_without_range);
-    assert_eq!(counts_on(&mut node), 8 * GIB);
+    assert!(
+        counts_on(&mut node) < 9 * GIB,
+        "only the free GiB of the node is left"
+    );
 }
 
 #[test]
@@ -249,7 +252,11 @@ fn a_guest_gets_what_it_can_count_on() {
         ("a written limit", |node| write_max_memory(node, 70), 10),
         (
             "an auto-ballooned VM",
-            |node| add_auto_ballooned(node, 80, 16 * GIB),
+            |node| {
+                // pvestatd holds the node at its target.
+                node.capacity = 59 * GIB;
+                add_auto_ballooned(node, 80, 16 * GIB);
+            },
             10,
         ),
     ];
@@ -296,6 +303,29 @@ fn growth_in_use_goes_after_the_caches_and_the_headroom_of_neighbours() {
         node.step();
         assert!(node.sizes()[0] > 14 * GIB, "{:?}", node.sizes());
     }
+}
+
+#[test]
+fn growth_in_use_goes_after_half_of_the_margins_which_return_after_the_job() {
+    let mut node = just_fitting();
+    assert!(rise(&mut node, 0, 14 * GIB) && rise(&mut node, 1, 14 * GIB));
+    node.run(10);
+    // The three needs leave 1,280 MiB for three margins of 512 MiB.
+    assert!(rise(&mut node, 2, 20 * GIB - 256), "{:?}", node.sizes());
+    node.run(2);
+    assert_eq!(node.run(10), []);
+    let free = |node: &Node| {
+        node.sizes()
+            .iter()
+            .zip(&node.needs)
+            .map(|(has, need)| has.saturating_sub(*need))
+            .min()
+    };
+    assert!(free(&node) >= Some(256), "{:?}", node.sizes());
+
+    node.needs[0] = GIB;
+    node.run(2);
+    assert!(free(&node) >= Some(512), "{:?}", node.sizes());
 }
 
 #[test]

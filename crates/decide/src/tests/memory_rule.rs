@@ -100,7 +100,7 @@ fn a_failed_reading_of_one_vm_reduces_no_other() {
 }
 
 #[test]
-fn with_a_ratio_memory_above_the_configured_size_goes_first_even_if_it_is_in_use() {
+fn with_a_ratio_growth_in_use_goes_after_idle_memory_and_before_a_need() {
     let mut node = Node::with(&[8, 8]);
     node.harness.settings.host.memory_overcommit = RATIO_OF_ONE;
     node.harness.profile().memory.max = Some(Mib::gib(16));
@@ -116,6 +116,9 @@ fn with_a_ratio_memory_above_the_configured_size_goes_first_even_if_it_is_in_use
     assert!(node.sizes()[0] > 11_000, "a mere request ends no process");
     node.harness.snapshot.host.demand.requests.clear();
     node.capacity = 16 * GIB;
+    node.run(10);
+    assert!(node.sizes()[0] > 11_000, "{:?}", node.sizes());
+    node.needs[1] = 7500;
     node.run(10);
     assert_eq!(node.sizes(), [8192, 8192]);
 }
@@ -381,12 +384,12 @@ fn with_a_ratio_only_a_higher_priority_grows_into_reclaimed_memory() {
 }
 
 #[test]
-fn a_limit_refuses_a_scale_up_and_takes_nothing_from_others() {
+fn a_limit_refuses_a_scale_up_and_takes_nothing_that_others_use() {
     let mut node = Node::with(&[8; 4]);
     node.harness.profile().memory.max = Some(Mib::gib(16));
     node.harness.settings.host.max_memory = Percent::whole(35);
     node.harness.settings.host.is_max_memory_written = true;
-    node.needs[0] = 8000;
+    node.needs = vec![8000, 7500, 7500, 7500];
     assert_eq!(node.run(60), []);
     let reason = node.harness.reason(101, Resource::Memory);
     assert!(matches!(reason, Reason::HostFull { .. }), "{reason:?}");

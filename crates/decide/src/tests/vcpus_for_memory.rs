@@ -97,7 +97,7 @@ fn a_build_gets_as_many_vcpus_as_its_compilers_have_memory() {
     assert_eq!(saturate(&mut node, build), 7);
     assert_eq!(limit(&mut node), MemoryLimit::Guest);
 
-    let mut node = growing_memory(13 * GIB);
+    let mut node = growing_memory(11 * GIB);
     assert_eq!(saturate(&mut node, build), 4);
     assert_eq!(limit(&mut node), MemoryLimit::Node);
 

@@ -559,7 +559,7 @@ async fn a_fetch_that_times_out_still_switches_the_polling_on() {
                 intervals.push(command["arguments"]["value"].clone());
             }
             // QEMU drops the rest of its input if an answer finds the connection closed.
-            let reply = json!({"return": {}, "id": command["id"]});
+            let reply = json!({"return": {"last-update": 0}, "id": command["id"]});
             writing
                 .write_all(format!("{reply}\n").as_bytes())
                 .await

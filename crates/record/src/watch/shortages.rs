@@ -129,6 +129,11 @@ impl Shortages {
         if is_refused {
             recent.starved.get_or_insert((now, now)).1 = now;
         }
+        if refusal.is_none() && loss == Loss::NoneSeen {
+            recent
+                .refusal
+                .take_if(|(cause, _)| matches!(cause, ShortageCause::Guest { .. }));
+        }
         if let Some(cause) = refusal
             && (loss == Loss::NoneSeen || recent.refusal.is_none())
         {

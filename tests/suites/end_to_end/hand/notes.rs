@@ -110,7 +110,7 @@ fn json_notes_stay_as_they_are_and_a_busy_vm_gets_its_file_back() {
     assert_eq!(notes(&node, VM), json);
     assert_eq!(baseline(&node, 101)["balloon"], 2048);
     // The guest needs more than its owner gave it.
-    assert_eq!(node.agent(["release", "101"]).code, Some(3));
+    assert_eq!(node.agent(["release", "101", "--force"]).code, Some(3));
     assert!(node.vm(101).balloon_target_mib > 3900);
     assert!(node.conf(101).contains("\nballoon: 2048\n"));
     assert_eq!(notes(&node, VM), json);

@@ -35,7 +35,7 @@ fn the_file_a_reload_and_one_reboot_are_enough_and_one_command_undoes_them() {
 
     node.set_load(101, |load| {
         load.cpu = 12.0.into();
-        load.memory_mib = 1900.0.into();
+        load.memory_mib = 1700.0.into();
     });
     eventually("the guest has more", || {
         node.vm(101).vcpus_online == 8 && node.vm(101).total_mib > 2400.0

@@ -11,8 +11,8 @@ use crate::world::{Victim, Vm, World};
 
 /// The fastest rise that a reduced VM survives, in MiB a second (docs/figures.md).
 const STATED_RATE: i64 = 1000;
-/// The memory that stays free in a guest on a full node (docs/ballooning.md).
-const MARGIN: i64 = 768;
+/// The memory that stays free in a guest (docs/dev/memory.md).
+const MARGIN: i64 = 512;
 
 impl Judge {
     /// Whether the guarantee applies in this second.
