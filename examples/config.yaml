@@ -103,7 +103,7 @@ profiles:
     # always       the guest goes below its configured size whenever it needs less
     # when_needed  only while the node is low on memory; the guest then gets its size back
     # auto         always for a guest with prices, a budget, another policy than adaptive, or both a "min" below its
-    #              configured size and a "max" for one resource; else when_needed
+    #              configured size and a "max" for this resource; else when_needed
     shrink: auto
 
     # The time before the first shrink of a newly managed VM, 0s to 31 days. The VM can grow at once. A restart of the
@@ -275,7 +275,7 @@ host:
   # performance core.
   max_cpu: 90%
   # The maximum memory usage of all processes of the node. With memory_overcommit: auto, it limits a guest that needs
-  # more than its configured size only if you set it.
+  # more than its configured size only if you set it. The agent then also reclaims idle memory to stay below it.
   max_memory: 90%
   # The maximum ratio of the vCPUs of all running VMs to the CPUs of the node, such as 4 or 1.5, or unlimited. A VM with
   # a cpulimit counts with that limit, and containers do not count. max_cpu limits the usage instead.

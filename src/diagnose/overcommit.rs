@@ -1,13 +1,13 @@
 //! The warnings about a node that can run out of memory: too much overcommit, huge pages that are refilled, and a ZFS cache that
 //! shrinks too slowly.
 
-use vm_autoscale_decide::{ENOUGH_SWAP, safe_overcommit};
+use vm_autoscale_decide::SAFE_OVERCOMMIT;
 use vm_autoscale_host::NodeMemory;
 use vm_autoscale_host::file::read_text;
 use vm_autoscale_host::khugepaged::{MAX_PTES_NONE, SHRINK_UNDERUSED};
 use vm_autoscale_host::paths::Layout;
 use vm_autoscale_model::failover::FailoverAnswer;
-use vm_autoscale_model::{Finding, GuestKind, Method, Mib, Protection, Resource, Subject};
+use vm_autoscale_model::{Finding, GuestKind, Method, Mib, Resource, Subject};
 use vm_autoscale_record::{State, VmState};
 
 /// The warning with its remedies, from the `state` of the agent.
@@ -18,22 +18,13 @@ pub(super) fn beyond_safe_limit(state: &State) -> Option<Finding> {
         .overcommit
         .filter(|it| it.is_unsafe())?;
     let excess = figure.configured_mib.saturating_sub(figure.safe_mib);
-    let swap = Mib::gib((state.host.memory_total.as_f64() * ENOUGH_SWAP / 1024.0).ceil() as u64);
-    let raise = match figure.protection {
-        _ if figure.refills_huge_pages => " No overcommit is safe while khugepaged refills huge pages.".to_owned(),
-        protection if figure.ratio(figure.safe_mib) + 0.01 < safe_overcommit(protection) => {
-            " Only managed Linux VMs raise the limit, as far as their need and their minimum (`memory.min`, or else `balloon`) are below \
-             their size.".to_owned()
-        }
-        Protection::Reserve => format!(
-            " {swap} of swap space on the node raise the limit to at most {}.",
-            safe_overcommit(Protection::Swap)
-        ),
-        Protection::Swap => format!(
-            " `vm-autoscale prepare VMID --deflate-on-oom` for all managed Linux VMs raises the limit to at most {}.",
-            safe_overcommit(Protection::SwapAndDeflateOnOom)
-        ),
-        Protection::SwapAndDeflateOnOom => String::new(),
+    let raise = if figure.refills_huge_pages {
+        " No overcommit is safe while khugepaged refills huge pages."
+    } else if figure.ratio(figure.safe_mib) + 0.01 < SAFE_OVERCOMMIT {
+        " Only managed Linux VMs raise the limit, as far as their need and their minimum (`memory.min`, or else `balloon`) are below \
+         their size."
+    } else {
+        ""
     };
     let text = format!(
         "{figure}. The running VMs are configured with {}, and the node has {} for them, so its OOM killer can end a VM. \

@@ -34,7 +34,7 @@ mod usage;
 pub use engine::plan;
 pub use gates::{least_memory, memory_margin, oldest_reading};
 pub use learned::{BALLOON_STEP, LEARNED_MAX, Learned, VmLearned};
-pub use node::overcommit::{ENOUGH_SWAP, safe_overcommit};
+pub use node::overcommit::SAFE_OVERCOMMIT;
 
 /// A single step of the need below this is no rise.
 pub const SMALL_STEP: vm_autoscale_model::Mib = tuning::TUNING.small_step;

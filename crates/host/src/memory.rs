@@ -19,8 +19,6 @@ pub struct NodeMemory {
     /// memory pressure (mm/huge_memory.c: deferred_split_scan), so MemAvailable does not include them.
     pub discarded: Mib,
     pub swapped: Mib,
-    /// All swap space.
-    pub swap: Mib,
 }
 
 impl NodeMemory {
@@ -74,7 +72,6 @@ impl NodeMemory {
             total: field("MemTotal")?,
             available: field("MemAvailable")?,
             arc_reclaimable,
-            swap: optional("SwapTotal"),
             swapped: optional("SwapTotal").saturating_sub(optional("SwapFree")),
         })
     }

@@ -121,7 +121,7 @@ pub use mutex::lock;
 pub use outcome::{ChangeResult, Outcome};
 pub use outcome_cause::{OutcomeCause, PendingOption};
 pub use outlook::{NextShrink, Outlook};
-pub use overcommit::{Overcommit, Protection};
+pub use overcommit::Overcommit;
 pub use peak::KnownPeak;
 pub use plan::{
     ByHand, Change, FullNode, HeldByHand, MemoryCapacity, Migration, OpenWindow, Plan, Verdict,

@@ -44,8 +44,6 @@ pub struct MemoryDemand {
     #[serde(skip)]
     pub are_saves_unguarded: bool,
     pub swapped: Mib,
-    /// All swap space.
-    pub swap: Mib,
     /// Whether the node has swapped out or stalled on memory in the last seconds.
     pub is_strained: bool,
     /// The auto-ballooned VMs that did not opt in, and pvestatd's target. `None` is the same as the default.

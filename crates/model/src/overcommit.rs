@@ -15,23 +15,9 @@ pub struct Overcommit {
     pub capacity_mib: Mib,
     /// The largest safe sum of the configured sizes.
     pub safe_mib: Mib,
-    /// What protects the guests of this node.
-    pub protection: Protection,
     /// Whether khugepaged takes back what balloons have freed. No overcommit is safe then.
     #[serde(default)]
     pub refills_huge_pages: bool,
-}
-
-/// What prevents an OOM kill in the seconds that ballooning takes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum Protection {
-    /// Only the reserve.
-    Reserve,
-    /// The node has swap space of at least a quarter of its memory.
-    Swap,
-    /// The node has that swap space, and all managed Linux VMs have `deflate-on-oom`.
-    SwapAndDeflateOnOom,
 }
 
 impl Overcommit {

@@ -69,7 +69,6 @@ impl Node {
         };
         let (memory_total, memory_available) = match NodeMemory::read(&layout.proc()) {
             Ok(memory) => {
-                demand.swap = memory.swap;
                 (demand.arc, demand.swapped) = (memory.arc_reclaimable, memory.swapped);
                 (
                     memory.total,

@@ -118,7 +118,8 @@ fn a_pause_and_a_stop_restore_auto_ballooning_only_on_a_node_that_needs_it() {
             Vm::stock(id)
                 .tags("autoscale")
                 .memory(OWN)
-                .balloon(2048).uses_memory(300.0)
+                .balloon(2048)
+                .uses_memory(300.0)
         };
         let node = Node::shaped(
             |it| it.node.memory_mib = node_gib * 1024,

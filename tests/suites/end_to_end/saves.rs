@@ -203,7 +203,10 @@ fn nothing_is_plugged_while_the_guard_cannot_watch() {
     daemon.says(problem);
     node.set_load(101, |load| load.memory_mib = Curve::Constant(3500.0));
     daemon.await_decisions(8);
-    assert!(node.vm(101).requested_mib <= 32, "only the test of the device");
+    assert!(
+        node.vm(101).requested_mib <= 32,
+        "only the test of the device"
+    );
     for command in ["status", "doctor"] {
         let screen = node.agent([command]).stdout;
         assert!(screen.contains(problem), "{screen}");

@@ -11,12 +11,11 @@ use std::io::Write;
 use std::ops::Range;
 use std::sync::Mutex;
 
-use vm_autoscale_decide::safe_overcommit;
-use vm_autoscale_model::Protection;
+use vm_autoscale_decide::SAFE_OVERCOMMIT;
 use vm_autoscale_model::failover::FailoverAnswer;
 use vm_autoscale_twin::day::{Day, time};
 use vm_autoscale_twin::failover::Failover;
-use vm_autoscale_twin::generate::{self, SLOW_CACHE};
+use vm_autoscale_twin::generate::{self, Protection, SLOW_CACHE};
 use vm_autoscale_twin::judge::{Failure, Findings, Kind};
 use vm_autoscale_twin::summary::Summary;
 use vm_autoscale_twin::{Run, density, run, run_every_second, run_until, shortest};
@@ -25,7 +24,7 @@ const DEFAULT_SEEDS: Range<u64> = 1..5;
 /// The seeds for which the bounds hold. `.ci/run bounds` plays them.
 const BOUNDED_SEEDS: Range<u64> = 1..101;
 
-/// The kinds of nodes for which the product states a limit of overcommit.
+/// The kinds of nodes on which the limit of overcommit is tried.
 const NODES: [(&str, Protection); 3] = [
     ("plain", Protection::Reserve),
     ("swap", Protection::Swap),
@@ -173,27 +172,6 @@ fn ordinary_days_pass_the_gate() {
         let run = run(&day);
         ("ordinary", day, run)
     });
-    if let Ok(t) = std::env::var("AT") {
-        let t: Vec<u32> = t.split(':').map(|x| x.parse().unwrap()).collect();
-        let t = t[0] * 3600 + t[1] * 60 + t[2];
-        let (_, d, r) = &days[0];
-        let s = d.to_string();
-        for l in s.lines().take(d.guests.len() + 1) {
-            println!("@ {l}");
-        }
-        for e in d.events.iter().filter(|e| e.end() + 120 > t && e.at <= t) {
-            println!("@ {} {:?}", time(e.at), e.what);
-        }
-        let l: Vec<_> = r
-            .with_agent
-            .log
-            .iter()
-            .filter(|(a, _)| *a <= t + 12)
-            .collect();
-        for (a, x) in &l[l.len().saturating_sub(22)..] {
-            println!("@ {} {x}", time(*a));
-        }
-    } // DBG
     check("Ordinary days", &["ordinary"], &days);
 }
 
@@ -346,9 +324,7 @@ fn failovers_after_a_yes_pass_the_gate() {
 fn days_at_the_stated_limit_pass_the_gate() {
     let ratios = match std::env::var("TWIN_RATIOS") {
         Ok(ratios) => Vec::from_iter(ratios.split(',').map(|ratio| ratio.parse().unwrap())),
-        Err(_) => NODES
-            .map(|(_, protection)| safe_overcommit(protection))
-            .into(),
+        Err(_) => vec![SAFE_OVERCOMMIT; NODES.len()],
     };
     let nodes = Vec::from_iter(
         NODES

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::tuning::TUNING;
 use vm_autoscale_model::{
     ChangeResult, Format, Identity, LastBoot, LearnedState, Method, Moment, Outcome, Resource,
     Size, Snapshot, Stored, VmId, VmView,

@@ -169,7 +169,7 @@ fn a_fast_rise_gets_memory_before_the_margin_also_in_a_pause() {
 }
 
 #[test]
-fn the_safe_limit_follows_swap_deflate_on_oom_and_the_managed_vms() {
+fn the_safe_limit_follows_the_managed_vms() {
     let mut node = overcommitted();
     let figure = |node: &mut Node| {
         node.step()
@@ -183,10 +183,6 @@ fn the_safe_limit_follows_swap_deflate_on_oom_and_the_managed_vms() {
         figure(&mut node),
         "Overcommitted 1.72 times; safe up to 1.10 times"
     );
-    node.harness.snapshot.host.demand.swap = Mib::gib(16);
-    assert!(figure(&mut node).ends_with("up to 1.20 times"));
-    (101..=104).for_each(|vm| node.harness.vm(vm).memory.balloon.deflates_on_oom = true);
-    assert!(figure(&mut node).ends_with("up to 1.30 times"));
     node.harness.profile().mode = Mode::Recommend;
     assert!(figure(&mut node).ends_with("up to 1.00 times"));
 }

@@ -174,13 +174,13 @@ fn releases_that_another_node_requests_at_once_do_not_count_on_the_same_capacity
 }
 
 #[test]
-fn doctor_warns_and_names_swap_only_beyond_the_safe_limit() {
+fn doctor_warns_only_beyond_the_safe_limit() {
     let (node, _daemon) = overcommitted();
     let warns = || {
         let text = node.agent(["doctor"]).stdout;
         Vec::from_iter(text.split_whitespace())
             .join(" ")
-            .contains("4 GiB of swap space on the node raise the limit to at most 1.2")
+            .contains("Stop, migrate or shrink VMs by")
     };
     assert!(warns());
     node.qm(["stop", "104"]).succeeded();

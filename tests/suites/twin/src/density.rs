@@ -1,13 +1,12 @@
 //! The number of generously sized VMs that a node holds through a bad day.
 
 use fastrand::Rng;
-use vm_autoscale_model::Protection;
 
 use crate::day::{
     BalloonSpeed, Begins, CACHES_FILL, Command, Day, Event, Guest, OWN_USE, QEMU, System, Trouble,
     What,
 };
-use crate::generate::{RESERVE, protect, rise_speed};
+use crate::generate::{Protection, RESERVE, protect, rise_speed};
 use crate::play::Play;
 
 const NODE: i64 = 128 * 1024;

@@ -150,7 +150,7 @@ impl Observer {
             .then_some(world.now)
             .or(self.swapped.1);
         self.swapped = (swapped, swapped_at);
-        (host.demand.swap, host.demand.swapped) = (mib(world.day.swap), mib(swapped));
+        host.demand.swapped = mib(swapped);
         host.demand.refills_huge_pages = world.day.refills_huge_pages;
         host.demand.is_strained = swapped_at.is_some_and(|at| world.now - at < 10);
         host.cpu_used = Reading::known(Cores::whole(4), now, Source::Proc);

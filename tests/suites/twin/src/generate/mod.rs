@@ -15,8 +15,6 @@ mod ordinary;
 mod small;
 
 use fastrand::Rng;
-use vm_autoscale_decide::ENOUGH_SWAP;
-use vm_autoscale_model::Protection;
 
 use crate::day::{
     BalloonSpeed, Begins, CACHES_FILL, Command, Day, END, Edit, Event, Guest, LARGE, OWN_USE,
@@ -138,6 +136,17 @@ pub fn on_kvm(day: &Day) -> Day {
     }
 }
 
+/// What prevents an OOM kill in the seconds that ballooning takes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Protection {
+    /// Only the reserve.
+    Reserve,
+    /// The node has swap space of a quarter of its memory.
+    Swap,
+    /// The node has that swap space, and all managed Linux VMs have `deflate-on-oom`.
+    SwapAndDeflateOnOom,
+}
+
 /// A day of `seed` with virtio-mem, on a node with this `protection`. With all its VMs running, the node is overcommitted by `ratio` as the
 /// product counts it: their configured sizes, divided by the memory that the node has for them.
 pub fn day_at(seed: u64, ratio: f64, protection: Protection) -> Day {
@@ -164,7 +173,7 @@ pub fn day_at(seed: u64, ratio: f64, protection: Protection) -> Day {
 /// Gives the node and the VMs of `day` this `protection`.
 pub(crate) fn protect(day: &mut Day, protection: Protection) {
     if protection != Protection::Reserve {
-        day.swap = (day.memory as f64 * ENOUGH_SWAP) as i64;
+        day.swap = day.memory / 4;
     }
     for guest in &mut day.guests {
         guest.deflates_on_oom = protection == Protection::SwapAndDeflateOnOom

@@ -289,34 +289,6 @@ impl Judge {
                         what,
                         if_new,
                     );
-                    if self.has_agent
-                        && std::env::var_os("DBG").is_some()
-                        && let Some(r) = self.findings.rises.iter().find(|rise| {
-                            rise.vm == id
-                                && rise.is_within_reach()
-                                && matches!(victim, Victim::Rise { at, .. } if at == rise.at)
-                        })
-                    {
-                        let vm = world.vm(id);
-                        println!(
-                            "LOST seed={} t={} vm={id} size={} ct={} present={} taken={was_taken} need={need} has={has} {victim:?} avail={available} top={} fit={} lock={:?} ovl={} auto={} mm={:?} up={:?} {}",
-                            world.day.seed,
-                            crate::day::time(world.now),
-                            vm.configured_size,
-                            vm.guest.is_container(),
-                            self.guarantees(world),
-                            cause::most_with_growth(world) - world.day.memory + available,
-                            guarantee::needs_fit(world, id, need),
-                            vm.config.lock,
-                            world.has(Trouble::Overload),
-                            world.vms.iter().any(|v| v.runs()
-                                && !cause::gives_memory(v)
-                                && v.config.auto_ballooning().can_lower()),
-                            world.day.max_memory,
-                            vm.qemu.as_ref().map(|q| world.now - q.booted),
-                            r.at
-                        );
-                    } // DBG
                     for rise in &mut self.findings.rises {
                         rise.is_lost |= rise.vm == id
                             && matches!(victim, Victim::Rise { at, .. } if at == rise.at);
