@@ -28,7 +28,7 @@ pub use job::Job;
 pub use memory::NodeMemory;
 pub use open_reads::{hanging_read, watch_reads};
 pub use parallel::{map_in_parallel, map_in_threads};
-pub use pressure::time_stalled;
+pub use pressure::{parse_stalled, time_stalled};
 pub use replace::{
     LoadResult, OnDamage, WriteOptions, check_format, load, remove_stored, replace_file, save,
     set_aside, write_atomic, write_atomic_via,

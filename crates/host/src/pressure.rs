@@ -9,11 +9,11 @@ use super::file::{ReadError, read_text};
 /// Reads from a pressure file how long at least one task has waited, in total since the counter started.
 pub fn time_stalled(path: &Path) -> Result<Duration, ReadError> {
     let text = read_text(path)?;
-    total(&text).ok_or_else(|| ReadError::content(path, "expected a line 'some'"))
+    parse_stalled(&text).ok_or_else(|| ReadError::content(path, "expected a line 'some'"))
 }
 
 /// The total of `some avg10=1.53 avg60=0.87 avg300=0.23 total=123456`, in microseconds.
-fn total(text: &str) -> Option<Duration> {
+pub fn parse_stalled(text: &str) -> Option<Duration> {
     let some = text.lines().find_map(|line| line.strip_prefix("some "))?;
     let total = some
         .split_whitespace()
@@ -29,9 +29,12 @@ mod tests {
     fn the_total_is_read_from_the_line_some() {
         let text = "full avg10=2.50 avg60=0.00 avg300=0.00 total=7\n\
                     some avg10=70.77 avg60=56.05 avg300=24.85 total=127826896\n";
-        assert_eq!(total(text), Some(Duration::from_micros(127_826_896)));
+        assert_eq!(
+            parse_stalled(text),
+            Some(Duration::from_micros(127_826_896))
+        );
         for bad in ["", "some", "some avg10=x", "some total=x", "full total=1"] {
-            assert_eq!(total(bad), None, "{bad:?}");
+            assert_eq!(parse_stalled(bad), None, "{bad:?}");
         }
     }
 }

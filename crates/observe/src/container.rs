@@ -83,6 +83,8 @@ pub(super) struct LastPressureEvents {
 /// The state of a container of this node between readings.
 #[derive(Debug, Default)]
 pub(super) struct WatchedContainer {
+    /// The control group of a running container, with its open files.
+    group: Option<ContainerCgroup>,
     meter: CpuMeter,
     last_usage: LastUsage,
     /// The time of the last reading, and the memory at that reading.
@@ -193,7 +195,7 @@ impl WatchedContainer {
         vm: VmId,
         point: TimePoint,
     ) -> ContainerReading {
-        let group = ContainerCgroup::new(layout, vm);
+        let group = self.group(layout, vm);
         // If the CPU counters are not readable, the next decision reports the reason.
         let _ = self.sample_cpu(&group, point);
         match group.memory() {
@@ -202,6 +204,12 @@ impl WatchedContainer {
             }
             _ => ContainerReading::Calm,
         }
+    }
+
+    fn group(&mut self, layout: &Layout, vm: VmId) -> ContainerCgroup {
+        self.group
+            .get_or_insert_with(|| ContainerCgroup::new(layout, vm))
+            .clone()
     }
 
     fn sample_cpu(&mut self, group: &ContainerCgroup, point: TimePoint) -> Option<String> {
@@ -287,7 +295,7 @@ impl WatchedContainer {
         config: &VmConfig,
         host: &HostSize,
     ) -> VmView {
-        let group = ContainerCgroup::new(layout, vm);
+        let group = self.group(layout, vm);
         let mut view =
             crate::vm::unmeasured_view(vm, owner, config, container_power(layout, vm, &group));
         view.can = Capabilities::none(CapabilityCause::OnlyForVms);

@@ -131,6 +131,7 @@ mod tests {
             let (cpu, process) = (
                 CpuTime {
                     polled: None,
+                    worked: None,
                     at,
                     stat,
                 },

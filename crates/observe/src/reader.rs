@@ -94,14 +94,8 @@ pub(super) struct CpuTime {
     pub(super) stat: Result<CpuStat, String>,
     /// `None` if the kernel does not show it.
     pub(super) polled: Option<PolledTime>,
-}
-
-impl CpuTime {
-    /// The CPU time without polling. It can fall, because the polling is not read each time.
-    pub(super) fn worked(&self) -> Option<Duration> {
-        let polled = self.polled.map_or(Duration::ZERO, |it| it.polled);
-        Some(self.stat.as_ref().ok()?.usage.saturating_sub(polled))
-    }
+    /// The CPU time of QEMU without polling, which is the clock of the visits. It can fall, because the polling is not read each time.
+    pub(super) worked: Option<Duration>,
 }
 
 /// A reading with its start and its depth.
@@ -165,10 +159,18 @@ impl Reader {
         let polled = counters
             .zip(used)
             .and_then(|(counters, used)| self.polling.read(counters, used));
+        let of_qemu = self.listing.as_ref().and_then(|it| it.process.cpu_time());
+        let worked =
+            of_qemu.map(|time| time.saturating_sub(polled.map_or(Duration::ZERO, |it| it.polled)));
         // The files of a control group that no longer exists are closed.
         self.cgroup = stat.is_ok().then_some(cgroup);
         Numbers {
-            cpu: CpuTime { at, stat, polled },
+            cpu: CpuTime {
+                at,
+                stat,
+                polled,
+                worked,
+            },
             process,
         }
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::VmConfig;
 use vm_autoscale_host::paths::Layout;
-use vm_autoscale_host::{CounterFile, ReadError, time_stalled};
+use vm_autoscale_host::{CounterFile, ReadError, parse_stalled};
 use vm_autoscale_model::{Cores, Mib, VmId, lock};
 
 /// A VM's control group. If the VM does not run, its readings fail with an error for which [`ReadError::is_missing`] is
@@ -98,7 +98,7 @@ impl Cgroup {
     }
 
     /// Reads the file `name`. `expected` names the content that `parse` needs.
-    fn read<T>(
+    pub(super) fn read<T>(
         &self,
         name: &'static str,
         expected: &str,
@@ -113,7 +113,7 @@ impl Cgroup {
     }
 
     /// Reads the number of bytes in the file `name`.
-    fn bytes(&self, name: &'static str) -> Result<u64, ReadError> {
+    pub(super) fn bytes(&self, name: &'static str) -> Result<u64, ReadError> {
         self.read(name, "a number of bytes", |text| text.trim().parse().ok())
     }
 
@@ -165,12 +165,12 @@ impl Cgroup {
 
     /// The total time for which the VM's threads have waited for a CPU of the node, since the start of the VM.
     pub fn waited_for_cpu(&self) -> Result<Duration, ReadError> {
-        time_stalled(&self.path.join("cpu.pressure"))
+        self.read("cpu.pressure", "a line 'some'", parse_stalled)
     }
 
     /// The total time for which at least one thread of the group has waited for memory.
     pub fn waited_for_memory(&self) -> Result<Duration, ReadError> {
-        time_stalled(&self.path.join("memory.pressure"))
+        self.read("memory.pressure", "a line 'some'", parse_stalled)
     }
 }
 
@@ -193,7 +193,7 @@ pub(super) fn value_of(text: &str, key: &str) -> Option<u64> {
 }
 
 /// The numbers after each of `keys`, in one pass.
-fn values_of<const N: usize>(text: &str, keys: [&str; N]) -> [Option<u64>; N] {
+pub(super) fn values_of<const N: usize>(text: &str, keys: [&str; N]) -> [Option<u64>; N] {
     let mut values = [None; N];
     for (name, number) in text.lines().filter_map(|line| line.split_once(' ')) {
         if let Some(at) = keys.iter().position(|key| *key == name) {

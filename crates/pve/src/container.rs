@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::cgroup::{Cgroup, missing_content, value_of};
+use super::cgroup::{Cgroup, missing_content, value_of, values_of};
 use super::config_file::cpu_count;
 use vm_autoscale_host::ReadError;
 use vm_autoscale_host::file::{read_counters, read_text};
@@ -29,7 +29,7 @@ const SOFT_GAP_MOST: Mib = Mib(128);
 #[derive(Debug, Clone)]
 pub struct ContainerCgroup {
     path: PathBuf,
-    /// CPU time, CPU limit and pressure, which the control group of a VM has, too.
+    /// CPU time, CPU limit and pressure, which the control group of a VM has, too. It keeps the files open.
     pub common: Cgroup,
 }
 
@@ -146,8 +146,24 @@ impl ContainerCgroup {
 
     /// The number of CPUs that the container may use and that its programs see.
     pub fn cpus(&self) -> Result<u32, ReadError> {
-        let path = self.path.join("cpuset.cpus.effective");
-        cpu_count(read_text(&path)?.trim()).map_err(|why| missing_content(&path, why))
+        let parse = |text: &str| cpu_count(text.trim()).ok().filter(|count| *count > 0);
+        self.common
+            .read("cpuset.cpus.effective", "a list of CPUs", parse)
+    }
+
+    /// Reads the numbers after the `keys` in the file `name`.
+    fn values<const N: usize>(
+        &self,
+        name: &'static str,
+        keys: [&str; N],
+    ) -> Result<[u64; N], ReadError> {
+        self.common.read(name, "all counters of cgroup v2", |text| {
+            let values = values_of(text, keys);
+            values
+                .iter()
+                .all(Option::is_some)
+                .then(|| values.map(Option::unwrap_or_default))
+        })
     }
 
     /// Reads the used memory and the counters of shortage.
@@ -156,36 +172,47 @@ impl ContainerCgroup {
     /// When a file cannot be read or parsed. Missing swap accounting or pressure information is no error; these values
     /// are then zero.
     pub fn memory(&self) -> Result<ContainerMemory, ReadError> {
-        let path = self.path.join("memory.stat");
-        let text = read_text(&path)?;
-        let stat = |key: &str| value_of(&text, key).ok_or_else(|| missing_content(&path, key));
-        let sum = |keys: &[&str]| {
-            let add = |sum: u64, key: &&str| Ok(sum.saturating_add(stat(key)?));
-            keys.iter().try_fold(0, add)
-        };
-        let droppable_slab = stat("slab_reclaimable")?;
+        let keys = [
+            "anon",
+            "shmem",
+            "kernel",
+            "inactive_file",
+            "active_file",
+            "slab_reclaimable",
+            "workingset_refault_file",
+            "workingset_refault_anon",
+        ];
+        let [
+            anon,
+            shmem,
+            kernel,
+            inactive,
+            active,
+            slab,
+            file_refaults,
+            anon_refaults,
+        ] = self.values("memory.stat", keys)?;
+        let sum = |parts: [u64; 3]| parts.into_iter().fold(0, u64::saturating_add);
         // The kernel counts `high`, `max` and `oom` in the group whose limit was reached, and `oom_kill` in the group of
         // the killed process, which is never this one. `memory.events` adds the events of all nested groups, so it does
         // not show whose limit killed a process (admin-guide/cgroup-v2.rst; mm/memcontrol.c: mem_cgroup_oom).
-        let events_path = self.path.join("memory.events.local");
-        let events = read_text(&events_path)?;
-        let event =
-            |key: &str| value_of(&events, key).ok_or_else(|| missing_content(&events_path, key));
+        let [high, max, out_of_memory] =
+            self.values("memory.events.local", ["high", "max", "oom"])?;
         let limits = [self.limit("memory.high")?, self.limit("memory.max")?];
-        let swapped = match self.number("memory.swap.current") {
+        let swapped = match self.common.bytes("memory.swap.current") {
             Err(error) if error.is_missing() => 0,
             swapped => swapped?,
         };
         let stalled = self.common.waited_for_memory().unwrap_or_default();
         Ok(ContainerMemory {
-            current: self.number("memory.current")?,
-            droppable: sum(&["inactive_file", "active_file", "slab_reclaimable"])?,
-            kept: sum(&["anon", "shmem", "kernel"])?.saturating_sub(droppable_slab),
+            current: self.common.bytes("memory.current")?,
+            droppable: sum([inactive, active, slab]),
+            kept: sum([anon, shmem, kernel]).saturating_sub(slab),
             swapped,
-            refaults: sum(&["workingset_refault_file", "workingset_refault_anon"])?,
-            high: event("high")?,
-            max: event("max")?,
-            out_of_memory: event("oom")?,
+            refaults: file_refaults.saturating_add(anon_refaults),
+            high,
+            max,
+            out_of_memory,
             stalled,
             limit: limits.into_iter().flatten().min().unwrap_or(u64::MAX),
         })
@@ -193,7 +220,8 @@ impl ContainerCgroup {
 
     /// The number of processes of the container that any OOM killer has ended, also at the limit of a nested group.
     pub fn kills(&self) -> Result<u64, ReadError> {
-        Ok(OomCounters::read(&self.path)?.kills)
+        let [kills] = self.values("memory.events", ["oom_kill"])?;
+        Ok(kills)
     }
 
     /// The memory that the container may allocate before the agent can react: a tenth of the occupied memory, at least
@@ -224,8 +252,9 @@ impl ContainerCgroup {
     /// know only the present use. `None` if the container does not run.
     pub fn memory_peak(&self) -> Option<Mib> {
         let bytes = self
-            .number("memory.peak")
-            .or_else(|_| self.number("memory.current"));
+            .common
+            .bytes("memory.peak")
+            .or_else(|_| self.common.bytes("memory.current"));
         Some(Mib(bytes.ok()?.div_ceil(MIB)))
     }
 
@@ -296,12 +325,6 @@ impl ContainerCgroup {
 
     fn write(&self, file: &str, value: &str) -> io::Result<()> {
         fs::write(self.path.join(file), value)
-    }
-
-    fn number(&self, file: &str) -> Result<u64, ReadError> {
-        let path = self.path.join(file);
-        let number = read_text(&path)?.trim().parse();
-        number.map_err(|_| missing_content(&path, "a number of bytes"))
     }
 }
 

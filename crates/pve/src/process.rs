@@ -124,6 +124,12 @@ impl QemuProcess {
         Ok(Launch::parse(&read_bytes(&path)?))
     }
 
+    /// The CPU time of all threads, in one read; `None` if the process has ended.
+    pub fn cpu_time(&self) -> Option<Duration> {
+        let stat = Stat::read(&self.proc.join(self.pid.to_string()).join("stat")).ok()?;
+        (stat.started == self.started && !stat.is_dead()).then(|| ticks(stat.used))
+    }
+
     /// Reads the size of the process's address space, which contains all memory of the guest, including DIMMs plugged
     /// later.
     pub fn address_space(&self) -> Result<Mib, ReadError> {

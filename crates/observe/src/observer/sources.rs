@@ -143,7 +143,7 @@ impl Observer {
         ) in results.late.into_iter().chain(results.prompt)
         {
             self.visits
-                .record_cpu_time(vm, numbers.cpu.worked(), numbers.cpu.at);
+                .record_cpu_time(vm, numbers.cpu.worked, numbers.cpu.at);
             if depth == Depth::CpuTime {
                 samples.insert(vm, *numbers);
             } else {

@@ -224,6 +224,7 @@ mod tests {
                     at,
                     stat,
                     polled: None,
+                    worked: None,
                 },
                 &mut cpu,
             );
@@ -274,6 +275,7 @@ mod tests {
                     at,
                     stat,
                     polled: None,
+                    worked: None,
                 },
                 of_vcpus,
             );

@@ -9,6 +9,7 @@ use super::*;
 
 const STAGES: [&str; 3] = ["pending", "active", "grown"];
 
+#[expect(clippy::disallowed_methods, reason = "the test reads its recordings")]
 fn recorded(stage: &str, file: &str) -> Option<String> {
     let folder = concat!(
         env!("CARGO_MANIFEST_DIR"),

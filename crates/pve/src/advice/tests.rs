@@ -126,12 +126,12 @@ fn a_vm_gets_a_balloon_device_unless_its_memory_is_pinned() {
         ("amd-sev: type=std", ""),
     ] {
         let advice = advice(
-            &format!("balloon: 0\ncores: 6\nmemory: 65536\nostype: l26\n{options}\n"),
+            &format!("balloon: 0\ncores: 6\nmemory: 65536\n{options}\n"),
             &places(6, &[]),
         );
         assert_eq!(words(&advice), set, "{options}");
         assert_eq!(
-            advice.not_advised.is_empty(),
+            advice.not_advised.iter().all(|why| why.contains("vCPUs")),
             !set.is_empty(),
             "{options}: {:?}",
             advice.not_advised

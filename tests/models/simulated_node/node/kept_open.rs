@@ -13,6 +13,11 @@ pub fn is_kept_open(path: &Path) -> bool {
         "memory.stat",
         "memory.peak",
         "memory.swap.current",
+        "memory.events",
+        "memory.events.local",
+        "memory.pressure",
+        "cpu.pressure",
+        "cpuset.cpus.effective",
     ];
     names.iter().any(|name| path.ends_with(name))
 }
