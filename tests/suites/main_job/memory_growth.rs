@@ -146,8 +146,10 @@ fn a_stop_takes_back_unused_growth() {
 #[test]
 fn the_range_line_says_what_the_node_can_back_until_the_neighbour_has_a_range() {
     let neighbour = Vm::stock(102).memory(24_576).uses_memory(1000.0);
+    // Memory that the neighbour had not touched would be free for growth.
+    let neighbour = neighbour.load(|load| load.files_mib = 24_576.0);
     let node = Node::shaped(
-        |scenario| scenario.node.memory_mib = 32_768,
+        |scenario| scenario.node.memory_mib = 30_720,
         [prepared(101).memory(4096), neighbour],
     );
     node.write_config("vms: {101: {memory: {max: 4GiB}}}");
