@@ -42,7 +42,7 @@ fn both_pages_show_the_need_the_sizes_and_the_range_during_a_rise() {
     let site = Site::with_node(node, &[]);
     for (id, ..) in guests {
         eventually("the VM is prepared", || {
-            site.node.conf(id).contains("has prepared this VM")
+            site.node.conf(id).contains("virtio-mem-pci")
         });
         site.node.qm(["start", &id.to_string()]).succeeded();
     }
