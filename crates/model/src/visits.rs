@@ -51,8 +51,9 @@ const AT_REST_EVERY: Duration = Duration::from_millis(250);
 pub const IDLE: f64 = 0.05;
 /// The age that the statistics of QEMU's own poll can have.
 const POLL_AGE: Duration = Duration::from_secs(3);
-/// The CPU time for which an idle guest stays quiet. It can touch no more than its margin in it.
-const HARDLY_RUN: Duration = Duration::from_millis(250);
+/// An idle guest stays quiet until it can have touched this fraction of its available memory, or its margin if that is more.
+const QUIET_UNTIL: f64 = 0.5;
+const MARGIN: Mib = Mib(512);
 /// The longest time for which the agent relies on an answer of QEMU.
 pub const ASK_ANYWAY: Duration = Duration::from_secs(60);
 
@@ -146,7 +147,7 @@ impl Visits {
     pub fn is_quiet(&self, vm: VmId, now: Duration) -> bool {
         self.guests.get(&vm).is_some_and(|guest| {
             guest.answered_at >= guest.moves_until.max(guest.stirred_at + POLL_AGE)
-                && guest.since_answer < HARDLY_RUN
+                && guest.since_answer < guest.quiet_cpu_time()
                 && now < guest.answered_at + ASK_ANYWAY
         })
     }
@@ -349,6 +350,13 @@ impl Guest {
         }
         let allowed = Duration::from_secs_f64(may_use / VCPU_TOUCHES).max(LEAST_CPU_TIME);
         Some(allowed.saturating_sub(self.unseen.unwrap_or(Duration::MAX)))
+    }
+
+    /// The CPU time for which the last answers about an idle guest hold.
+    fn quiet_cpu_time(&self) -> Duration {
+        let available = self.available.unwrap_or_default();
+        let may_use = (available.as_f64() * QUIET_UNTIL).max(MARGIN.as_f64());
+        Duration::from_secs_f64(may_use / VCPU_TOUCHES)
     }
 
     /// The time of the visit that is due whatever the vCPUs do.

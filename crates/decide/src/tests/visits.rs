@@ -107,7 +107,7 @@ fn a_guest_without_its_margin_is_visited_every_second_also_while_it_is_idle() {
 fn a_guest_is_quiet_until_it_has_run_or_is_stirred_and_for_a_minute_at_most() {
     let vm = VmId::try_from(101).unwrap();
     // The CPU time in each second, the second in which a command works on the VM, and the seconds for which it is quiet.
-    for (busy, stirred, quiet) in [(0, 99, 59), (20, 99, 12), (100, 99, 0), (0, 5, 4)] {
+    for (busy, stirred, quiet) in [(0, 99, 59), (20, 99, 24), (100, 99, 0), (0, 5, 4)] {
         let Watch { mut visits, .. } = Watch::new(&[2048]);
         let at = |second: u64| Duration::from_secs(100 + second);
         visits.record_cpu_time(vm, Some(Duration::ZERO), at(0));
